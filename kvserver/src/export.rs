@@ -60,7 +60,7 @@ fn load(file: &Path, progress: &mut dyn FnMut(u64)) -> Result<ExportView, Backup
     let parts = Parts::verified(file)?;
     let mut loaded_bytes = 0;
     let mut view_of = |part: &Part| {
-        let state = part.load(part.info.cluster_id, &mut |bytes| {
+        let state = parts.load(part, part.info.cluster_id, &mut |bytes| {
             loaded_bytes += bytes;
             progress(loaded_bytes);
         });

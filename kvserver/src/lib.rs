@@ -18,6 +18,7 @@ mod archived;
 pub mod backup;
 mod cold_load;
 mod compat;
+mod cut;
 pub mod export;
 #[cfg(test)]
 mod fuzz;

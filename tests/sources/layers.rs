@@ -23,6 +23,7 @@ const LAYERS: [(&str, &[&str]); 3] = [
             "scratch",
             "export",
             "backup",
+            "cut",
             "cold_load",
             "script_stack",
             "node",
@@ -52,7 +53,10 @@ const LAYERS: [(&str, &[&str]); 3] = [
             "sync",
         ],
     ),
-    ("kvserver/core/src", &["compat", "state_machine", "command", "store", "codec", "host"]),
+    (
+        "kvserver/core/src",
+        &["compat", "state_machine", "command", "store", "cross", "codec", "host"],
+    ),
 ];
 
 /// The modules of `kvserver/src/node/`. Each may use only those after it.

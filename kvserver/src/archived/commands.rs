@@ -1,11 +1,20 @@
-//! Lists the commands of a log entry, for `kvctl backup log`.
+//! Lists the commands of a log entry, for `kvctl backup log`. A transaction across partitions has
+//! all its commands at its Commit, and none at its other steps.
 
+use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 
 use bytes::Bytes;
-use squall_client::kvctl::replayer::LoggedCommand;
-use squall_kvserver_core::command::{Call, flag};
+use squall_client::kvctl::replayer::{LoggedCommand, LoggedPiece};
+use squall_kvserver_core::command::{Batch, Call, flag};
+use squall_kvserver_core::cross::Step;
 use squall_kvserver_core::state_machine::{Entry, ProposalError};
+
+struct Listed<'a> {
+    database: u64,
+    name: &'static str,
+    keys: Vec<&'a Bytes>,
+}
 
 pub(super) fn list(
     entry: &Bytes,
@@ -14,27 +23,73 @@ pub(super) fn list(
     let requests = Entry::decode_all(entry)?;
     for request in requests.iter().filter(|request| request.skew_ms().is_none()) {
         let batch = request.batch();
-        let mut database = batch.database.into();
-        let mut earlier_writes = 0;
-        for call in batch.calls.iter().flat_map(Call::all) {
-            if matches!(call.spec.name, "select" | "import|select") {
-                let index = call.args.last().and_then(|index| squall_resp::parse_integer(index));
-                database = index.and_then(|index| index.try_into().ok()).unwrap_or(database);
-            } else if !call.is_transaction() && !call.spec.has(flag::READONLY) {
-                visit(LoggedCommand {
-                    request: NonZeroU32::new(request.position + 1).filter(|_| requests.len() > 1),
-                    earlier_writes,
-                    log_time_ms: request.proposal.now_ms,
-                    database,
-                    user: batch.caller.as_ref().map(|caller| &caller.user[..]),
-                    name: call.spec.name,
-                    keys: &call.keys().collect::<Vec<_>>(),
-                });
-                earlier_writes += 1;
+        let others: Vec<Batch> = match batch.step() {
+            None => Vec::new(),
+            Some(Step::Commit { pieces, .. }) => {
+                pieces.values().filter_map(|piece| Batch::decode(piece, piece)).collect()
             }
+            Some(_) => continue,
+        };
+        let writes = join([batch].into_iter().chain(&others));
+        for (earlier_writes, Listed { database, name, keys }) in (0..).zip(writes) {
+            visit(LoggedCommand {
+                request: NonZeroU32::new(request.position + 1).filter(|_| requests.len() > 1),
+                earlier_writes,
+                log_time_ms: request.proposal.now_ms,
+                database,
+                user: batch.caller.as_ref().map(|caller| &caller.user[..]),
+                name,
+                keys: &keys,
+            });
         }
     }
     Ok(())
+}
+
+/// Lists the writes of all pieces. Their first `MSET`s count as one, then their second, and so on.
+fn join<'a>(pieces: impl Iterator<Item = &'a Batch>) -> Vec<Listed<'a>> {
+    let (mut all, mut positions) = (Vec::new(), BTreeMap::new());
+    for piece in pieces {
+        let mut counts = BTreeMap::new();
+        for (database, call) in writes_of(piece) {
+            let (name, mut at) = (call.spec.name, all.len());
+            if call.spec.has(flag::SEPARABLE) || call.merge().is_some() {
+                let count = counts.entry((database, name)).or_insert(0);
+                *count += 1;
+                at = *positions.entry((database, name, *count)).or_insert(at);
+            }
+            if at == all.len() {
+                all.push(Listed { database, name, keys: Vec::new() });
+            }
+            all[at].keys.extend(call.keys());
+        }
+    }
+    all
+}
+
+fn writes_of(batch: &Batch) -> impl Iterator<Item = (u64, &Call)> {
+    let mut database = batch.database.into();
+    batch.all_calls().filter_map(move |call| {
+        if matches!(call.spec.name, "select" | "import|select") {
+            let index = call.args.last().and_then(|index| squall_resp::parse_integer(index));
+            database = index.and_then(|index| index.try_into().ok()).unwrap_or(database);
+            return None;
+        }
+        let is_listed = !call.spec.has(flag::TRANSACTION | flag::READONLY | flag::ACROSS);
+        is_listed.then_some((database, call))
+    })
+}
+
+pub(super) fn pieces(entry: &Bytes) -> Vec<LoggedPiece> {
+    let piece_of = |request: &Entry| {
+        let step = request.batch().step()?;
+        let (attempt, _) = step.piece()?;
+        let locks = if let Step::Commit { locks, .. } = step { locks } else { Vec::new() };
+        let others = locks.iter().filter(|lock| lock.group != attempt.home);
+        let other_locks = others.map(|lock| (lock.group, lock.index)).collect();
+        Some(LoggedPiece { position: request.position, transaction: attempt.nonce, other_locks })
+    };
+    Entry::decode_all(entry).unwrap_or_default().iter().filter_map(piece_of).collect()
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use squall_api::partitions::GroupId;
 use squall_archive::{ArchiveError, Lineage, Point};
 use squall_client::kvctl::replayer::{
-    Fork, Job, LoggedCommand, Omission, Rehearsal, Replayer, Restored,
+    Fork, Job, LoggedCommand, LoggedPiece, Omission, Rehearsal, Replayer, Restored,
 };
 use squall_kvserver_core::command::Spec;
 
@@ -32,6 +32,7 @@ impl Replayer for StoreReplayer {
 
     fn restore(&self, job: Job, point: Point) -> Result<Restored, ArchiveError> {
         restore::restore(&mut Groups::new(&job, None), GroupId::ROOT, point)
+            .map(|(restored, _)| restored)
     }
 
     fn restore_groups(
@@ -66,6 +67,10 @@ impl Replayer for StoreReplayer {
         let before = Point::Before { index, request: None };
         let load = || restore::load(&mut Groups::new(&job, Some(lineage)), group, before);
         Ok(Box::new(fork::Fork::new([load()?, load()?], omissions, job.dir.into())))
+    }
+
+    fn pieces(&self, entry: &Bytes) -> Vec<LoggedPiece> {
+        commands::pieces(entry)
     }
 
     fn has_command(&self, name: &str) -> bool {

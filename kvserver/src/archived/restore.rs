@@ -1,5 +1,7 @@
 //! Restores one point: loads the last intact snapshot before it, and replays the log up to it.
 
+use std::fs;
+
 use squall_api::partitions::GroupId;
 use squall_archive::{ArchiveError, LogName, Point, Utc};
 use squall_client::kvctl::replayer::{Restored, Step};
@@ -7,6 +9,7 @@ use squall_client::kvctl::replayer::{Restored, Step};
 use super::groups::Groups;
 use super::prefetch::with_prefetch;
 use super::state::State;
+use crate::cut::{self, End};
 
 /// The times of log objects differ from their order by less than this, unless a clock was set.
 const CLOCK_TOLERANCE_MS: u64 = 2000;
@@ -22,27 +25,72 @@ pub(super) fn restore_all(
         snapshots.push(period.snapshots.last().copied().filter(|it| !it.is_inherited));
     }
     let job = groups.job;
-    with_prefetch(job, &snapshots, |next_snapshot| {
+    let mut parts: Vec<(Restored, End)> = with_prefetch(job, &snapshots, |next_snapshot| {
         let restore_one = |&(group, point): &(GroupId, Point)| {
             groups.prefetched = next_snapshot();
             restore(&mut groups, group, point).map_err(|error| error.in_group(group))
         };
-        stops.iter().map(restore_one).collect()
-    })
+        stops.iter().map(restore_one).collect::<Result<_, _>>()
+    })?;
+    // Without the root, the others continue to run.
+    if stops.iter().any(|(group, _)| group.is_root()) {
+        make_even(&mut groups, stops, &mut parts).inspect_err(|_| {
+            parts.iter().for_each(|(torn, _)| drop(fs::remove_file(&torn.file)));
+        })?;
+    }
+    Ok(parts.into_iter().map(|(restored, _)| restored).collect())
+}
+
+/// Restores groups to earlier entries until no transaction is torn, unless each is to have all that
+/// the archive has.
+fn make_even(
+    groups: &mut Groups,
+    stops: &[(GroupId, Point)],
+    parts: &mut [(Restored, End)],
+) -> Result<(), ArchiveError> {
+    loop {
+        let retreats = cut::retreats(parts.iter().map(|(_, end)| end));
+        let Some(tear) = cut::describe_tear(&retreats) else { return Ok(()) };
+        if stops.iter().all(|(_, point)| *point == Point::Latest) {
+            log::warn!("{tear}");
+            return Ok(());
+        }
+        for (&(group, wanted), part) in stops.iter().zip(&mut *parts) {
+            let Some(&index) = retreats.get(&group) else { continue };
+            let point = Point::Before { index, request: None };
+            if groups.locate(group, point).is_err() {
+                let reason =
+                    format!("{tear}; the archive has no earlier state, so choose another time");
+                return Err(ArchiveError::Outside { point: wanted.to_string(), reason });
+            }
+            let count = part.0.index + 1 - index;
+            log::warn!(
+                "partition {group} stops {count} entries earlier, so that no transaction is torn"
+            );
+            fs::remove_file(&part.0.file)?;
+            *part = restore(groups, group, point).map_err(|error| error.in_group(group))?;
+        }
+    }
 }
 
 pub(super) fn restore(
     groups: &mut Groups,
     group: GroupId,
     point: Point,
-) -> Result<Restored, ArchiveError> {
+) -> Result<(Restored, End), ArchiveError> {
     let replayed_before = groups.replayed;
-    let state = load(groups, group, point)?;
+    let mut state = load(groups, group, point)?;
     (groups.job.progress)(Step::Writing);
     let (index, time_ms, keys) = (state.last.index, state.time_ms(), state.machine.stats(0).keys);
     let (replayed, has_split) = (groups.replayed - replayed_before, state.has_split());
+    let placement = state.machine.store().placement().clone();
+    let mut last = state.last;
+    if let Point::Before { index, request: Some(_) } = point {
+        last.index = index - 1;
+    }
+    let end = End { placement, last, trail: std::mem::take(&mut state.trail) };
     let file = state.write(&groups.job.dir.join(format!("restored-{group}")))?;
-    Ok(Restored { file, index, time_ms, keys, replayed, has_split })
+    Ok((Restored { file, index, time_ms, keys, replayed, has_split }, end))
 }
 
 /// Returns the state at `point`.

@@ -21,6 +21,7 @@ use squall_raft::snapshot::{SnapshotError, SnapshotOptions, SnapshotReader, Snap
 use squall_raft::wal::Identity;
 
 use crate::cold_load::{self, Spiller};
+use crate::cut::Trail;
 use crate::features::LEVEL;
 
 /// Entries per prefetch: enough to overlap cache misses, few enough to stay in the cache.
@@ -90,6 +91,7 @@ pub(super) struct State {
     pub machine: KvStateMachine,
     /// The last entry that it includes.
     pub last: SnapshotMeta,
+    pub trail: Trail,
     cluster_id: u128,
     identity: Identity,
     members: Membership,
@@ -121,7 +123,9 @@ impl State {
                 }
             })?;
         reader.finish().map_err(|error| snapshot.failure(error))?;
-        let state = Self { machine, last, cluster_id: snapshot.name.cluster_id, identity, members };
+        let trail = Trail::starting_at(last.index, machine.participant());
+        let state =
+            Self { machine, last, trail, cluster_id: snapshot.name.cluster_id, identity, members };
         state.check_level().map(|()| state)
     }
 
@@ -131,6 +135,7 @@ impl State {
         Self {
             machine: KvStateMachine::new(options),
             last: SnapshotMeta { index: 0, term: 0 },
+            trail: Trail::default(),
             cluster_id: 1,
             identity: Identity { cluster_id: owner(1, GroupId::ROOT), node_id: 1 },
             members: Membership::of_voters([1]),
@@ -150,9 +155,13 @@ impl State {
         };
         let last = SnapshotMeta { index: position.index, term: position.term };
         let cluster_id = self.cluster_id;
-        let child = |(group, machine)| {
+        let child = |(group, machine): (_, KvStateMachine)| {
+            let trail = Trail::starting_at(last.index, machine.participant());
             let identity = Identity { cluster_id: owner(cluster_id, group), ..self.identity };
-            (group, State { machine, last, cluster_id, identity, members: seal.members.clone() })
+            (
+                group,
+                State { machine, last, trail, cluster_id, identity, members: seal.members.clone() },
+            )
         };
         seal.split
             .children
@@ -248,6 +257,7 @@ impl State {
             }
         }
         self.last = entry.position();
+        self.trail.follow(entry.index, self.machine.participant());
         self.check_level().map_or_else(|error| Break(Err(error)), Continue)
     }
 

@@ -2,7 +2,8 @@
 //!
 //! A backup is a snapshot file (see `squall_raft::snapshot`): the state after one log entry. That
 //! of a store with partitions is a directory, with such a file `group-<g>.snap` for the root and
-//! for each partition. Each file has its own moment, and describes itself.
+//! for each partition. Each file describes itself. The files of an archive or a recovery may have
+//! transactions in progress, which end when the backup is loaded; see `cut.rs`.
 //!
 //! # What a restored cluster is
 //!

@@ -7,13 +7,15 @@ use std::{fs, iter};
 
 use squall_api::limits::SessionLimits;
 use squall_api::partitions::{DATABASES, GroupId, Partition, PartitionMap, SLOTS};
+use squall_kvserver_core::cross::Participant;
 use squall_kvserver_core::state_machine::{KvStateMachine, MachineOptions, SnapshotSummary};
-use squall_kvserver_core::store::Placement;
+use squall_kvserver_core::store::{Placement, SnapshotError};
 use squall_raft::core::types::SnapshotMeta;
 use squall_raft::snapshot::SnapshotReader;
 
 use super::{BackupError, BackupInfo, at};
 use crate::cold_load;
+use crate::cut::{self, End, Trail};
 use crate::node::files::part_path;
 
 /// Why intact files are no backup.
@@ -38,6 +40,7 @@ pub(crate) struct Part {
     pub file: PathBuf,
     pub info: BackupInfo,
     pub placement: Placement,
+    participant: Participant,
 }
 
 impl Part {
@@ -47,12 +50,12 @@ impl Part {
         let mut reader = SnapshotReader::open(file)?;
         let writer = reader.writer();
         let SnapshotMeta { index, term } = reader.meta();
-        let (content, placement) = SnapshotSummary::read_with_placement(&mut reader)
+        let (content, placement, participant) = SnapshotSummary::read_of_partition(&mut reader)
             .map_err(|source| BackupError::Content { file: file.to_owned(), source })?;
         let group = u128::from(u8::from(placement.partition.group));
         let cluster_id = u128::from_be_bytes(writer.cluster_id) ^ group;
         let info = BackupInfo { cluster_id, node_id: writer.node_id, index, term, bytes, content };
-        Ok((Self { file: file.to_owned(), info, placement }, reader))
+        Ok((Self { file: file.to_owned(), info, placement, participant }, reader))
     }
 
     /// Reads a whole file, and verifies its checksums.
@@ -189,6 +192,29 @@ impl Parts {
             }
         }
         Ok(())
+    }
+
+    /// As [`Part::load`], and ends the transactions that were in progress.
+    pub fn load(
+        &self,
+        part: &Part,
+        hash_key: u128,
+        progress: &mut dyn FnMut(u64),
+    ) -> Result<KvStateMachine, BackupError> {
+        let mut machine = part.load(hash_key, progress)?;
+        let settled = machine.settle(self.all().flat_map(|home| home.participant.outboxes()));
+        let source = SnapshotError::Damaged("a transaction cannot be understood");
+        settled.map(|()| machine).ok_or(BackupError::Content { file: part.file.clone(), source })
+    }
+
+    /// Describes where the backup may have only a part of a transaction.
+    pub fn tear(&self) -> Option<String> {
+        let end_of = |Part { info, placement, participant, .. }: &Part| End {
+            placement: placement.clone(),
+            last: SnapshotMeta { index: info.index, term: info.term },
+            trail: Trail::starting_at(info.index, participant),
+        };
+        cut::describe_tear(&cut::retreats(Vec::from_iter(self.all().map(end_of)).iter()))
     }
 
     /// Returns the root, and then the partitions.

@@ -73,11 +73,11 @@ pub fn restore_as(
         let proposal = u128::from_be_bytes(proposal);
         return Err(BackupError::SameCluster { file: file.to_owned(), proposal });
     }
-    let restore = Restore { config, dirs: &dirs };
+    let restore = Restore { parts: &parts, config, dirs: &dirs };
     let restored = if parts.partitions.is_empty() {
         restore.whole(&parts.root, new)
     } else {
-        restore.all(&parts, new)
+        restore.all(new)
     };
     if restored.is_err() {
         for (_, dir) in &dirs {
@@ -88,6 +88,7 @@ pub fn restore_as(
 }
 
 struct Restore<'a> {
+    parts: &'a Parts,
     config: &'a ClusterConfig,
     dirs: &'a [(NodeId, PathBuf)],
 }
@@ -104,7 +105,8 @@ impl Restore<'_> {
         self.write(part, &machine, &Membership::bootstrap(self.config.initial_members()))
     }
 
-    fn all(&self, parts: &Parts, new: &ConfigFile) -> Result<(), BackupError> {
+    fn all(&self, new: &ConfigFile) -> Result<(), BackupError> {
+        let parts = self.parts;
         let part_of = |partition: Partition| {
             let has_scope = |part: &&Part| part.placement.partition.scope == partition.scope;
             parts.partitions.iter().find(has_scope).expect("the map has their scopes")
@@ -157,7 +159,7 @@ impl Restore<'_> {
 
     /// Loading proves that a node can start from it, and reorders it by the new hash key.
     fn load(&self, part: &Part) -> Result<KvStateMachine, BackupError> {
-        part.load(self.config.settings.cluster_id, &mut |_| ())
+        self.parts.load(part, self.config.settings.cluster_id, &mut |_| ())
     }
 
     /// Gives the nodes among `members` the files of one group.

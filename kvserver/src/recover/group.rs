@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use squall_api::limits::SessionLimits;
 use squall_api::partitions::{GroupId, Partition};
-use squall_kvserver_core::command::{Batch, Call};
+use squall_kvserver_core::command::{Batch, Call, flag};
 use squall_kvserver_core::state_machine::{
     Entry, KvStateMachine, LogPosition, MachineOptions, SplitResult,
 };
@@ -19,9 +19,11 @@ use squall_raft::group::{Replay, StoppedMember};
 use squall_raft::snapshot::SnapshotReader;
 use squall_raft::wal::{Identity, WalError};
 
+use super::transactions::Implied;
 use super::{Announce, Omissions, Place, RecoverError, at};
 use crate::backup::BackupError;
 use crate::cold_load::Spiller;
+use crate::cut::{End, Trail};
 use crate::features::LEVEL;
 use crate::node::{self, files};
 
@@ -68,6 +70,9 @@ pub struct RecoveredGroup {
     /// As `time_ms`, of the last entry that is known to be committed. The time of a later
     /// one proves nothing: a deposed leader may have written it.
     pub committed_time_ms: u64,
+    trail: Trail,
+    /// What its omissions mean for the other groups.
+    pub(super) implied: Implied,
 }
 
 impl StoppedGroup {
@@ -120,18 +125,21 @@ impl StoppedGroup {
         &self,
         cluster_id: u128,
         inherited: &mut Option<Replayed>,
-        omissions: &Omissions,
+        (omissions, implied): (&Omissions, &Implied),
         announce: &mut Option<Announce>,
         spill_dir: &Path,
     ) -> Result<Replayed, RecoverError> {
         let group = self.group;
         let omitted = || omissions.places().filter(|place| place.group == group);
-        let (mut state, entries) = self.load(cluster_id, inherited, omitted().min())?;
+        let is_own = |place: &&Place| place.group == group;
+        let first_implied = implied.from.iter().chain(&implied.replayed).filter(is_own).min();
+        let first = omitted().chain(first_implied.copied()).min();
+        let (mut state, entries) = self.load(cluster_id, inherited, first)?;
         let last = state.report.end.index;
         if let Some(place) = omitted().find(|place| place.index > last) {
             return Err(RecoverError::NoSuchEntry { place: place.entry(), last });
         }
-        let end = omissions.from.iter().find(|place| place.group == group).map(|place| place.index);
+        let end = omissions.from.iter().chain(&implied.from).filter(is_own).min();
         let (mut skipped_requests, mut spiller) = (BTreeSet::new(), Spiller::default());
         for stored in self
             .member
@@ -141,7 +149,11 @@ impl StoppedGroup {
             let stored = stored
                 .map_err(|error| RecoverError::UnreadableGroup { group, source: error.into() })?;
             let index = stored.index;
-            if end.is_some_and(|end| index >= end) {
+            if let Some(end) = end.filter(|end| index >= end.index) {
+                if omissions.from.contains(end) {
+                    let requests = Entry::decode_all(&stored.data).unwrap_or_default();
+                    state.report.implied.stop_before(&requests);
+                }
                 break;
             }
             spiller
@@ -166,7 +178,18 @@ impl StoppedGroup {
                 let place = if is_bundle { part } else { whole };
                 let is_named = omissions.skip.contains(&whole) || omissions.skip.contains(&part);
                 let request = &mut entry.proposal;
-                if is_named || request.session.is_some_and(|id| skipped_requests.contains(&id)) {
+                if let Some(step) = request.commands.step() {
+                    // The step itself stays: later ones rely on it.
+                    let is_skipped = |(attempt, _)| is_named || implied.skipped.contains(&attempt);
+                    if step.piece().is_some_and(is_skipped) {
+                        state.report.skipped.push((place, describe(&request.commands)));
+                        state.report.implied.skip(step, &mut request.commands);
+                    } else if let Some(announce) = announce {
+                        announce(place, &describe(&request.commands));
+                    }
+                } else if is_named
+                    || request.session.is_some_and(|id| skipped_requests.contains(&id))
+                {
                     // The rest of the entry stays: later entries rely on its time and level.
                     // So does a request that opens a session, which later writes need.
                     let has_commands = !request.commands.calls.is_empty();
@@ -268,6 +291,8 @@ impl Replayed {
             skipped: Vec::new(),
             damage: Vec::new(),
             committed_time_ms: 0,
+            trail: Trail::starting_at(last.index, machine.participant()),
+            implied: Implied::default(),
         };
         let mut state = Self { machine, split_result: None, report };
         state.report.committed_time_ms = state.time_ms();
@@ -284,6 +309,7 @@ impl Replayed {
             .map_err(RecoverError::Unreadable)?;
         drop(self.machine.take_notifications());
         self.machine.take_changes().for_each(drop);
+        self.report.trail.follow(position.index, self.machine.participant());
         if let Some(split_result) = self.machine.take_split_result() {
             self.split_result = Some(split_result);
         }
@@ -332,6 +358,11 @@ impl Replayed {
 }
 
 impl RecoveredGroup {
+    pub(super) fn take_end(&mut self) -> End {
+        let trail = std::mem::take(&mut self.trail);
+        End { placement: self.placement.clone(), last: self.last, trail }
+    }
+
     /// Whether the operator has left out any of its entries, or of its ancestors'.
     pub(super) fn has_omissions(&self) -> bool {
         self.omitted.is_some()
@@ -353,7 +384,8 @@ fn read(file: &Path, options: MachineOptions) -> Result<KvStateMachine, BackupEr
 
 /// Names the first commands and their keys. Other arguments may be secrets, and are not shown.
 fn describe(batch: &Batch) -> String {
-    let mut calls = batch.calls.iter().flat_map(Call::all).filter(|call| !call.is_transaction());
+    let mut calls =
+        batch.all_calls().filter(|call| !call.spec.has(flag::TRANSACTION | flag::ACROSS));
     let show = |call: &Call| {
         let mut text = call.spec.name.to_uppercase();
         if let Some(key) = call.keys().next() {

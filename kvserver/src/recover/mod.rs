@@ -10,9 +10,11 @@
 //! With partitions, `group.rs` rebuilds each group up to the end of the best log that a survivor
 //! has. Parents come first, because a child without a snapshot gets its state from the seal. Each
 //! state goes to disk before the next is loaded. `coverage.rs` checks that they have all keys.
+//! If those ends would tear a transaction, the replay runs again with earlier ones.
 
 mod coverage;
 mod group;
+mod transactions;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,8 +35,10 @@ use squall_raft::wal::Identity;
 
 pub use self::group::RecoveredGroup;
 use self::group::{Replayed, StoppedGroup};
+use self::transactions::Implied;
 use crate::backup::{self, BackupError};
 use crate::config::{ConfigFile, data_dir};
+use crate::cut;
 use crate::features::LEVEL;
 use crate::node::files::{self, Marker};
 
@@ -74,6 +78,11 @@ pub enum RecoverError {
     NoState,
     #[error("entry {0} is already part of the node's snapshots; use another node or a backup")]
     Compacted(Place),
+    #[error(
+        "the snapshots of partition {0} have parts of transactions that other partitions lack; add \
+         the directories of other nodes, use a backup, or accept those parts with --uneven"
+    )]
+    Torn(GroupId),
     #[error("the log ends with entry {last}, so there is no entry {place} to leave out")]
     NoSuchEntry { place: Place, last: Index },
     #[error("there is no {place} to leave out: the requests of that entry end with {count}")]
@@ -142,6 +151,8 @@ pub struct Omissions {
     pub skip: BTreeSet<Place>,
     /// These entries, and all after them in their groups.
     pub from: BTreeSet<Place>,
+    /// No log stops early to keep transactions whole.
+    pub is_uneven: bool,
 }
 
 impl Omissions {
@@ -195,6 +206,8 @@ pub type Announce<'a> = &'a mut dyn FnMut(Place, &str);
 pub struct Recovered {
     /// The root comes first. Invariant: they have each key exactly once; a parent has none.
     pub groups: Vec<RecoveredGroup>,
+    /// Describes the torn transactions of an uneven recovery.
+    pub tear: Option<String>,
     /// It has their files; `None` after a dry run.
     work: Option<WorkDir>,
 }
@@ -279,6 +292,40 @@ impl Survivors {
         {
             return Err(RecoverError::NoSuchGroup(place.group));
         }
+        let mut implied = Implied::default();
+        loop {
+            let mut state = match self.replay_once((omissions, &implied), announce.take(), target) {
+                Err(RecoverError::Compacted(place)) if implied.from.contains(&place) => {
+                    return Err(RecoverError::Torn(place.group));
+                }
+                state => state?,
+            };
+            let ends = Vec::from_iter(state.groups.iter_mut().map(RecoveredGroup::take_end));
+            let mut retreats = cut::retreats(ends.iter());
+            if omissions.is_uneven {
+                state.tear = cut::describe_tear(&std::mem::take(&mut retreats));
+            }
+            let mut next = implied.clone();
+            state.groups.iter().for_each(|group| next.add(&group.implied));
+            next.from.extend(retreats.iter().map(|(&group, &index)| Place {
+                group,
+                index,
+                request: None,
+            }));
+            if next == implied {
+                // A group without a log of its own has only its parent's whole state.
+                return retreats.keys().next().map_or(Ok(state), |it| Err(RecoverError::Torn(*it)));
+            }
+            implied = next;
+        }
+    }
+
+    fn replay_once(
+        &self,
+        omissions: (&Omissions, &Implied),
+        mut announce: Option<Announce>,
+        target: Option<&Target>,
+    ) -> Result<Recovered, RecoverError> {
         let work = target.map(|target| WorkDir(target.work_dir()));
         let finish = |state: Replayed| {
             let is_needed =
@@ -300,7 +347,7 @@ impl Survivors {
         let mut inherited = BTreeMap::from_iter(root.take_children().into_iter().map(by_group));
         let mut groups = vec![finish(root)?];
         if groups[0].placement.has_everything() {
-            return Ok(Recovered { groups, work });
+            return Ok(Recovered { groups, tear: None, work });
         }
         let mut failure = None;
         for &group in self.logs.keys().filter(|group| !group.is_root()) {
@@ -330,7 +377,7 @@ impl Survivors {
         }
         coverage::remove_overlaps(&mut groups);
         match coverage::check_complete(&groups) {
-            Ok(()) => Ok(Recovered { groups, work }),
+            Ok(()) => Ok(Recovered { groups, tear: None, work }),
             Err(missing) => Err(failure.map_or(missing, RecoverError::from)),
         }
     }
@@ -340,7 +387,7 @@ impl Survivors {
         &self,
         group: GroupId,
         mut inherited: Option<Replayed>,
-        omissions: &Omissions,
+        omissions: (&Omissions, &Implied),
         announce: &mut Option<Announce>,
         spill_dir: &Path,
     ) -> Result<Replayed, RecoverError> {

@@ -17,7 +17,8 @@ pub trait Replayer: Sync {
     fn stack_bytes(&self) -> usize;
     /// Writes the root's state at `point` as an ordinary backup, somewhere in `job.dir`.
     fn restore(&self, job: Job, point: Point) -> Result<Restored, ArchiveError>;
-    /// As [`Self::restore`], for each of these groups.
+    /// As [`Self::restore`], for each of these groups. If the root is among them, a group stops
+    /// earlier where a transaction would be torn, unless all points are [`Point::Latest`].
     fn restore_groups(
         &self,
         job: Job,
@@ -44,6 +45,11 @@ pub trait Replayer: Sync {
     ) -> Result<Box<dyn Fork>, ArchiveError> {
         Err(std::io::Error::other("this program cannot undo writes").into())
     }
+    /// Returns the pieces of transactions across partitions in one entry.
+    fn pieces(&self, _entry: &Bytes) -> Vec<LoggedPiece> {
+        Vec::new()
+    }
+
     /// Whether there is a command with this name, in the form of [`LoggedCommand::name`].
     fn has_command(&self, name: &str) -> bool;
     /// Passes the commands of one entry to `visit`, except those that only read. Fails with the
@@ -108,4 +114,13 @@ pub struct LoggedCommand<'a> {
     /// In lower case, such as `set` or `config|set`.
     pub name: &'static str,
     pub keys: &'a [&'a Bytes],
+}
+
+/// A request with one partition's commands of a transaction.
+pub struct LoggedPiece {
+    /// Its position in its entry, from 0.
+    pub position: u32,
+    pub transaction: u128,
+    /// At the transaction's commit: the entries after which the other partitions have their pieces.
+    pub other_locks: Vec<(GroupId, u64)>,
 }

@@ -13,7 +13,7 @@ mod request;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use bytes::Bytes;
@@ -24,7 +24,7 @@ use squall_client::kvctl::replayer::{
 };
 use squall_kvserver_core::command::{Batch, Call, flag};
 use squall_kvserver_core::state_machine::{
-    BatchOutcome, Dump, Entry, KvStateMachine, LeaderMemory, LogPosition, Proposal,
+    BatchOutcome, Dump, Entry, KvStateMachine, LeaderMemory, LogPosition, Proposal, Stop,
 };
 use squall_kvserver_core::store::Unreadable;
 use squall_raft::core::types::{self, EntryKind, Index};
@@ -47,6 +47,8 @@ pub(super) struct Fork {
     queues: Queues,
     /// Of all groups.
     omissions: Vec<Omission>,
+    /// Those whose request has met a lock, and runs in a later entry; by its session and number.
+    deferred: BTreeMap<(u128, u64), Omission>,
     /// Those that this group and its ancestors have passed.
     omitted: Vec<EntryName>,
     /// Those that the omitted requests have changed.
@@ -63,13 +65,15 @@ pub(super) struct Fork {
 
 impl Fork {
     /// The two states are equal, and precede the first omission.
-    pub fn new([actual, wanted]: [State; 2], omissions: &[Omission], dir: PathBuf) -> Self {
+    pub fn new([actual, mut wanted]: [State; 2], omissions: &[Omission], dir: PathBuf) -> Self {
+        wanted.machine.settle([]);
         Self {
             group: actual.machine.store().placement().partition.group,
             queues: Queues::beside(&actual.machine),
             actual,
             wanted,
             omissions: omissions.into(),
+            deferred: BTreeMap::new(),
             omitted: Vec::new(),
             databases: BTreeSet::new(),
             other_undo: None,
@@ -98,6 +102,8 @@ impl Fork {
     fn apply_request(&mut self, request: &Entry, position: LogPosition) -> Result<(), Unreadable> {
         let name = EntryName::of(self.group, position.index, request.position);
         let omission = self.omissions.iter().find(|omission| omission.entry == name).cloned();
+        let session = request.proposal.session;
+        let omission = omission.or_else(|| self.deferred.remove(&session?));
         let batch = request.batch();
         let own_pops =
             self.queues.prepare(batch, &self.actual.machine, &mut self.wanted.machine, position)?;
@@ -113,7 +119,10 @@ impl Fork {
             let is_awaited = |key: &Bytes| observed.popped.contains(key) && !own_pops.contains(key);
             let is_delivered = |call: &Call| queues::is_push(call) && call.keys().any(is_awaited);
             request::omit(calls, &omission.commands, is_delivered);
-            self.omitted.push(name);
+            self.omitted.extend((omission.entry == name).then_some(name));
+            if outcome.as_ref().is_some_and(|outcome| outcome.stop == Some(Stop::Locked)) {
+                self.deferred.extend(session.zip(Some(omission)));
+            }
             self.databases.extend(changed.iter().map(|change| change.database));
         }
         let replies = outcome.as_ref().map_or(&[][..], |outcome| &outcome.replies);
@@ -125,7 +134,7 @@ impl Fork {
         // Only now, because a repair replaces its key too, with a value that has the surplus.
         observed.replaced.iter().for_each(|key| self.queues.forget(key));
         changed.extend(self.queues.follow_removals(&wanted));
-        let other = self.wanted.machine.apply_entry(&wanted, position, None).ok();
+        let other = self.wanted.machine.apply_without_locks(&wanted, position).ok();
         if let Some((outcome, other)) = outcome.zip(other) {
             for key in request::keys_of_failures(wanted.batch(), &outcome.replies, &other.replies) {
                 self.adopt(&key, position)?;

@@ -3,6 +3,7 @@
 use squall_api::partitions::DATABASES;
 use squall_client::kvctl::replayer::Key;
 use squall_kvserver_core::command::{Batch, Call, Waiting, flag};
+use squall_kvserver_core::cross::{Ack, Verdict};
 use squall_kvserver_core::state_machine::{BatchOutcome, Entry, LeaderMemory, Proposal, Stop};
 use squall_resp::Frame;
 
@@ -13,7 +14,8 @@ pub fn as_it_ran(request: &Entry, outcome: Option<&BatchOutcome>) -> Entry {
     let mut commands = Batch { may_postpone: false, trial_steps: None, ..request.batch().clone() };
     match outcome {
         Some(BatchOutcome { stop: Some(Stop::Blocked | Stop::ReplyNotKept), .. }) => {}
-        None | Some(BatchOutcome { stop: Some(Stop::Outgrown | Stop::Moved), .. }) => {
+        None
+        | Some(BatchOutcome { stop: Some(Stop::Outgrown | Stop::Moved | Stop::Locked), .. }) => {
             session = None;
             commands.calls.clear();
         }
@@ -26,6 +28,11 @@ pub fn as_it_ran(request: &Entry, outcome: Option<&BatchOutcome>) -> Entry {
                 if was_refused(call, reply) {
                     *call = nothing();
                 }
+            }
+            // The wanted state has no locks, and takes only the steps that have run a piece.
+            let ack = replies.first().and_then(Ack::of);
+            if request.batch().is_across() && ack.is_none_or(|ack| ack.verdict != Verdict::Run) {
+                commands.calls.fill(nothing());
             }
             // The user's quota must not apply. But a script that it was denied must fail again.
             if commands.waiting == Waiting::Never && !replies.iter().any(has_error) {

@@ -77,6 +77,9 @@ pub struct Recover {
     /// Leave out this log entry and all later ones. May be repeated for other partitions.
     #[arg(long, value_name = "INDEX", value_delimiter = ',', value_parser = entry)]
     stop_before: Vec<Place>,
+    /// Replay each partition's whole log, even if the result has only a part of a transaction.
+    #[arg(long)]
+    uneven: bool,
 }
 
 fn entry(text: &str) -> Result<Place, String> {
@@ -205,7 +208,11 @@ impl Recover {
             say!("The log of {owner} ends in term {} at entry {}.", end.term, end.index);
         }
         let set = |places: &[Place]| places.iter().copied().collect();
-        let omissions = Omissions { skip: set(&self.skip), from: set(&self.stop_before) };
+        let omissions = Omissions {
+            skip: set(&self.skip),
+            from: set(&self.stop_before),
+            is_uneven: self.uneven,
+        };
         let mut announce = |place: Place, commands: &str| say!("entry {place}: {commands}");
         let state = survivors.replay(
             &omissions,
@@ -226,6 +233,11 @@ impl Recover {
         }
         let keys: u64 = state.groups.iter().map(|group| group.keys).sum();
         say!("\nThe store has {keys} keys. Each partition has its own moment.");
+        match &state.tear {
+            Some(tear) => say!("With --uneven, {tear}."),
+            None if self.uneven => {}
+            None => say!("Each transaction is whole or absent; a log stops early where it must."),
+        }
         let with_keys = state.groups.iter().filter(|it| it.partition().scope != Scope::NOTHING);
         let earliest_ms = with_keys.map(|group| group.committed_time_ms).min().unwrap_or(0);
         say!("In all, writes may be lost that were acknowledged after {}.", moment(earliest_ms));

@@ -1,4 +1,5 @@
-//! Finds the entries of one `FLUSHALL` or `FLUSHDB`, which has one in each partition.
+//! Finds the entries of one `FLUSHALL` or `FLUSHDB`, if each partition has a separate one.
+//! That is so below feature level 7, and if a `KvClient` has sent it. Others are transactions.
 //!
 //! The entries carry no common name. But a node sends them together, so those that are nearest in
 //! time belong together.
@@ -76,10 +77,11 @@ pub fn near(
                 let at_ms =
                     command.log_time_ms.saturating_add_signed(object.skew_ms.saturating_neg());
                 let position = command.request.map_or(0, |nth| nth.get() - 1);
-                let entry = EntryName::of(name.group, entry.index, position);
-                flushes.extend(
-                    Flush::of(entry, at_ms, &command).filter(|_| times_ms.contains(&at_ms)),
-                );
+                let is_piece =
+                    || replayer.pieces(&entry.data).iter().any(|it| it.position == position);
+                let flush =
+                    Flush::of(EntryName::of(name.group, entry.index, position), at_ms, &command);
+                flushes.extend(flush.filter(|_| times_ms.contains(&at_ms) && !is_piece()));
             });
         }
         Continue(())

@@ -304,8 +304,8 @@ impl Search<'_> {
         }
         if changes_all_keys && !entry.group.is_root() {
             self.progress.warn(format_args!(
-                "such a command has an entry in each partition that it changes; `undo` and \
-                 `restore --before` take any of them"
+                "`undo` and `restore --before` of this entry apply to all partitions that the \
+                 command has changed"
             ));
         }
     }

@@ -37,7 +37,7 @@ pub struct Moment {
     #[arg(long, value_name = "ENTRY", value_parser = EntryName::parse, conflicts_with = "at")]
     before: Option<EntryName>,
     /// Restore each partition to its own latest archived write. By default, all partitions stop at
-    /// the latest time that the archive has for every partition.
+    /// the latest time that the archive has for every partition, and no transaction is torn.
     #[arg(long, conflicts_with_all = ["at", "before"])]
     uneven: bool,
 }
@@ -193,7 +193,7 @@ fn start_of_flush(
     let is_in_partition = !entry.group.is_root() && lineage.catalog(entry.group).is_some();
     let request = is_in_partition.then(|| Request::find(entry, archive, lineage, replayer));
     let Some(request) = request.transpose()?.flatten() else { return Ok(entry) };
-    let Some(flush) = request.flush else {
+    let Some(flush) = request.flush.filter(|_| request.commit.is_none()) else {
         warn_if_inside_flush(request.time_ms.saturating_sub(1), archive, lineage, replayer, line)?;
         return Ok(entry);
     };

@@ -8,7 +8,7 @@ use std::ops::ControlFlow::Break;
 use anyhow::{Context, Result, bail, ensure};
 use squall_api::partitions::{GroupId, SealPoint};
 use squall_archive::{Archive, ArchiveError, Lineage, Point};
-use squall_client::kvctl::replayer::{EntryName, Replayer};
+use squall_client::kvctl::replayer::{EntryName, LoggedPiece, Replayer};
 use squall_raft_core::types::EntryKind;
 
 use super::flushes::Flush;
@@ -78,6 +78,8 @@ pub struct Request {
     pub time_ms: u64,
     pub names: Vec<&'static str>,
     pub flush: Option<Flush>,
+    /// Present if it commits a transaction across partitions.
+    pub commit: Option<LoggedPiece>,
 }
 
 impl Request {
@@ -113,14 +115,24 @@ impl Request {
                 let listed = replayer.commands(&found.data, &mut |command| {
                     let time_ms =
                         command.log_time_ms.saturating_add_signed(object.skew_ms.saturating_neg());
-                    let request =
-                        request.get_or_insert(Self { time_ms, names: Vec::new(), flush: None });
+                    let request = request.get_or_insert(Self {
+                        time_ms,
+                        names: Vec::new(),
+                        flush: None,
+                        commit: None,
+                    });
                     if command.request.filter(|nth| nth.get() > 1) == entry.request {
                         request.names.push(command.name);
                         request.flush = request.flush.or(Flush::of(entry, time_ms, &command));
                     }
                 });
                 listed.map_err(|reason| ArchiveError::damaged(name, reason))?;
+                if let Some(request) = &mut request {
+                    let is_own = |it: &LoggedPiece| {
+                        EntryName::of(entry.group, entry.index, it.position) == entry
+                    };
+                    request.commit = replayer.pieces(&found.data).into_iter().find(is_own);
+                }
             }
         }
         Ok(request)

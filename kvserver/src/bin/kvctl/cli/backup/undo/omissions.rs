@@ -1,12 +1,14 @@
 //! Finds the requests that an undo omits.
 
 use std::collections::BTreeMap;
+use std::ops::ControlFlow::{Break, Continue};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
 use squall_api::partitions::{GroupId, Partition};
 use squall_archive::{Archive, Lineage, Utc};
-use squall_client::kvctl::replayer::{Omission, Replayer};
+use squall_client::kvctl::replayer::{EntryName, LoggedPiece, Omission, Replayer};
+use squall_raft_core::types::Entry;
 
 use super::Undo;
 use crate::cli::backup::flushes::{self, Flush, SPREAD_MS_MAX};
@@ -30,7 +32,7 @@ pub fn find(
     let chosen = Vec::from_iter(chosen);
     let mut omissions = Vec::new();
     for &entry in &options.entries {
-        let Request { time_ms, mut names, flush } =
+        let Request { time_ms, mut names, flush, commit } =
             Request::read(entry, archive, lineage, replayer)?;
         let flush =
             flush.filter(|it| chosen.is_empty() || chosen.iter().any(|name| name == it.name));
@@ -40,9 +42,15 @@ pub fn find(
         };
         names.retain(|name| commands.is_empty() || commands.iter().any(|it| it == name));
         ensure!(!names.is_empty(), "entry {entry} has no such command");
-        omissions.push(Omission { entry, commands });
+        omissions.push(Omission { entry, commands: commands.clone() });
         let mut extent = String::new();
-        if let Some(flush) = flush.filter(|_| !entry.group.is_root() && !options.only) {
+        if let Some(LoggedPiece { transaction, other_locks, .. }) = commit {
+            extent = format!(", in {} partitions", other_locks.len() + 1);
+            for lock in other_locks {
+                let entry = wait_for_piece(transaction, lock, archive, lineage, replayer, line)?;
+                omissions.push(Omission { entry, commands: commands.clone() });
+            }
+        } else if let Some(flush) = flush.filter(|_| !entry.group.is_root() && !options.only) {
             let others = other_parts(flush, archive, lineage, replayer, line)?;
             let unflushed = unflushed(flush, &others, lineage, partitions);
             let is_named = |group: &&GroupId| options.entries.iter().any(|it| it.group == **group);
@@ -65,6 +73,41 @@ pub fn find(
         line.warn(format_args!("entry {entry} is {what} of {}{extent}", Utc(time_ms)));
     }
     Ok(omissions)
+}
+
+/// Returns the request that has run a transaction's piece under the lock at `group` and `index`.
+fn wait_for_piece(
+    transaction: u128,
+    (group, index): (GroupId, u64),
+    archive: &Archive,
+    lineage: &mut Lineage,
+    replayer: &dyn Replayer,
+    line: &Progress,
+) -> Result<EntryName> {
+    let (started, cluster_id) = (Instant::now(), lineage.root().cluster_id());
+    let piece_in = |entry: &Entry| {
+        let piece =
+            replayer.pieces(&entry.data).into_iter().find(|it| it.transaction == transaction)?;
+        Some(EntryName::of(group, entry.index, piece.position))
+    };
+    loop {
+        let names = archive.of_group(group).log_names(cluster_id.unwrap_or_default(), index)?;
+        let found = archive.read_log(&names, |_, object| {
+            let found = object.map(|object| object.entries.iter().find_map(piece_in));
+            found.transpose().map_or(Continue(()), Break)
+        });
+        if let Break(entry) = found {
+            *lineage = archive.lineage(cluster_id)?;
+            return Ok(entry?);
+        }
+        ensure!(
+            started.elapsed() < ARCHIVE_TIMEOUT,
+            "the archive of partition {group} lacks its part of that transaction; start `kvctl \
+             backup run`, or name the later entry if `kvctl backup log` shows the write twice"
+        );
+        line.show(format_args!("waiting for the archive of partition {group}"))?;
+        std::thread::sleep(POLL_INTERVAL);
+    }
 }
 
 /// Returns those of today's `partitions` that should have an entry of the flush, and have none.
