@@ -62,6 +62,10 @@ impl Method {
     /// Between nodes: a value that the sender's disk has damaged, in protobuf → a part of its
     /// bytes.
     pub const KV_VALUE: Method = Method(43);
+    /// A step of a backup of all partitions at one moment → its response, both as JSON.
+    pub const KV_VIEWS: Method = Method(44);
+    /// As [`Method::KV_EXECUTE_BATCH`], for a request that has met a lock and waits for its turn.
+    pub const KV_EXECUTE_IN_TURN: Method = Method(45);
 
     /// Returns the method for the replica of Raft group `group`, whose number is the upper byte.
     /// The constants are those for group 0.
@@ -105,6 +109,8 @@ impl Method {
             Method::KV_CHANGES => "kv_changes",
             Method::KV_RECOVERY => "kv_recovery",
             Method::KV_VALUE => "kv_value",
+            Method::KV_VIEWS => "kv_views",
+            Method::KV_EXECUTE_IN_TURN => "kv_execute_in_turn",
             _ => "unknown",
         }
     }

@@ -9,7 +9,9 @@ use squall_rpc::tls::Tls;
 use crate::certificates::{Certificate, days, wall_ms};
 use crate::finding::{Texts, Values, Wording};
 use crate::{Availability, Finding, InspectError, Kind, Language, Report, Reports, Severity};
-use crate::{SlowRequests, Workload, archives, partitions, placement, replicas, sites, tiers};
+use crate::{
+    SlowRequests, Workload, archives, locks, partitions, placement, replicas, sites, tiers,
+};
 
 pub(crate) const LAG_ENTRIES_MAX: u64 = squall_api::partitions::CAUGHT_UP_ENTRIES_MAX;
 /// Besides the space for a snapshot of the store.
@@ -75,6 +77,7 @@ pub fn examine(reports: &Reports, language: Language) -> Vec<Finding> {
     findings.extend(archives::examine(&statuses, language));
     findings.extend(crate::settings::examine(reports, language));
     findings.extend(sites::examine(&statuses, language));
+    findings.extend(locks::examine(reports, language));
     findings.extend(tiers::examine(reports, &statuses, language));
     findings.sort_by_key(|finding| (Reverse(finding.severity), finding.kind));
     findings

@@ -15,6 +15,7 @@ mod availability;
 pub mod certificates;
 mod finding;
 mod inspect;
+mod locks;
 mod partitions;
 mod placement;
 mod replicas;

@@ -1,9 +1,11 @@
 //! Fetches the snapshots of a running cluster, verifies them, and publishes them atomically.
 //!
-//! A partition's snapshot stays valid if the partition splits later. One that has split before its
-//! turn is replaced by its children, which the root's next snapshot names.
+//! The nodes hold views of all partitions at one moment. Where they cannot, because a partition has
+//! no leader or a member lacks the feature, each partition takes a snapshot at its own moment. That
+//! stays valid if the partition splits later. One that has split before its turn is replaced by its
+//! children, which the root's next snapshot names.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{BufWriter, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
@@ -21,6 +23,8 @@ use super::{BackupError, BackupInfo, at};
 use crate::admin_client::{AdminClient, AdminError, BackupProgress};
 use crate::node::files::part_path;
 
+/// A node that fails while it sends its views makes the backup begin again.
+const MOMENT_TRIES: usize = 3;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// How long a save waits for a group while a split is in progress. A parent takes no snapshot until
 /// its children have written theirs.
@@ -51,8 +55,8 @@ pub fn save(
     Ok(info)
 }
 
-/// As [`save`], but if the store has partitions, `backup` becomes a directory. Each partition has
-/// its own moment, with every write that was acknowledged before this call.
+/// As [`save`], but if the store has partitions, `backup` becomes a directory. It has every write
+/// that was acknowledged before this call, and each transaction wholly or not at all.
 ///
 /// # Errors
 /// [`BackupError`], also if a directory would replace a file, or a directory that is not empty.
@@ -105,6 +109,7 @@ fn save_groups(
         saved: BTreeSet::new(),
         sealed: BTreeSet::new(),
     };
+    let no_moment = download.fetch_one_moment()?;
     let root = match download.run() {
         Err(error @ BackupError::Operator(AdminError::NotNow(_)))
             if if_down == IfDown::TakeBestReplica =>
@@ -120,8 +125,19 @@ fn save_groups(
     let (staged, info) = if root.placement.has_everything() {
         (root.file.as_path(), root.info)
     } else {
+        let parts = Parts::unverified(work.path())?;
+        if let Some(cause) = &no_moment {
+            log::warn!("each partition is saved at its own moment: {cause}");
+        }
+        match (parts.tear(), if_down) {
+            (None, _) => {}
+            (Some(tear), IfDown::TakeBestReplica) => note_lacks(work.path(), &format!("{tear}\n"))?,
+            (Some(tear), IfDown::Fail) => {
+                return Err(no_moment.unwrap_or(AdminError::NotNow(tear)).into());
+            }
+        }
         sync_dir(work.path())?;
-        (work.path(), Parts::unverified(work.path())?.info())
+        (work.path(), parts.info())
     };
     fs::rename(staged, backup).map_err(at("replace", backup))?;
     sync_dir(parent)?;
@@ -140,6 +156,41 @@ struct Download<'a> {
 }
 
 impl Download<'_> {
+    /// Fetches all partitions at one moment, or none. Returns why the nodes have failed to.
+    fn fetch_one_moment(&mut self) -> Result<Option<AdminError>, BackupError> {
+        let mut cause = None;
+        for _ in 0..MOMENT_TRIES {
+            let mut views = match self.admin.take_views(self.node) {
+                Ok(Some(views)) => views,
+                Ok(None) => return Ok(None),
+                // The node has waited for the leaders.
+                Err(error @ AdminError::Node { .. }) => return Ok(Some(error)),
+                Err(error) => return Err(error.into()),
+            };
+            let paths = views.groups().into_iter().map(|it| (it, part_path(self.dir, it)));
+            let paths = BTreeMap::from_iter(paths);
+            let fetched = paths.iter().try_for_each(|(group, path)| {
+                let fetch = |out: &mut dyn Write| {
+                    self.admin.backup_view(&mut views, *group, out, self.progress)
+                };
+                fill(&create(path)?, path, fetch)
+            });
+            match fetched {
+                Ok(()) => {
+                    paths.values().try_for_each(|path| Part::verified(path).map(drop))?;
+                    self.saved.extend(paths.keys());
+                    return Ok(None);
+                }
+                Err(BackupError::Operator(error @ AdminError::Node { .. })) => cause = Some(error),
+                Err(error) => return Err(error),
+            }
+            for path in paths.values().filter(|path| path.exists()) {
+                fs::remove_file(path).map_err(at("remove", path))?;
+            }
+        }
+        Ok(cause)
+    }
+
     /// Returns the root's file once the directory has all keys.
     fn run(&mut self) -> Result<Part, BackupError> {
         let mut failing_since = None;
@@ -208,9 +259,7 @@ impl Download<'_> {
             fs::rename(file, &path).map_err(at("create", &path))?;
             self.saved.insert(group);
         }
-        let path = self.dir.join(INCOMPLETE_NAME);
-        let written = fs::write(&path, notes).and_then(|()| File::open(&path)?.sync_all());
-        written.map_err(at("write", &path)).map(|()| true)
+        note_lacks(self.dir, &notes).map(|()| true)
     }
 
     /// Returns the groups to fetch for the keys that `group` was created with.
@@ -226,8 +275,7 @@ impl Download<'_> {
 
     fn fetch(&mut self, group: GroupId) -> Result<Part, BackupError> {
         let path = part_path(self.dir, group);
-        let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(&path);
-        let file = file.map_err(at("create", &path))?;
+        let file = create(&path)?;
         let fetched =
             fill(&file, &path, |out| self.admin.backup_group(group, self.node, out, self.progress))
                 .and_then(|()| Part::verified(&path))
@@ -252,6 +300,19 @@ fn check_group(part: Part, group: GroupId) -> Result<Part, BackupError> {
     }
     let node = part.info.node_id;
     Err(AdminError::NotNow(format!("node {node} has no data of group {group} yet")).into())
+}
+
+fn create(path: &Path) -> Result<File, BackupError> {
+    let file = File::options().write(true).create(true).truncate(true).mode(0o600).open(path);
+    file.map_err(at("create", path))
+}
+
+/// Adds lines to the backup's [`INCOMPLETE_NAME`].
+fn note_lacks(dir: &Path, lines: &str) -> Result<(), BackupError> {
+    let path = dir.join(INCOMPLETE_NAME);
+    let file = File::options().append(true).create(true).open(&path);
+    let written = file.and_then(|mut file| file.write_all(lines.as_bytes()).and(file.sync_all()));
+    written.map_err(at("write", &path))
 }
 
 /// Writes what `fetch` supplies to a file, durably.

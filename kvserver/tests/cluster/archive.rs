@@ -6,6 +6,7 @@ mod restores;
 mod running;
 mod split;
 mod stored;
+mod transfers;
 mod undo;
 mod upkeep;
 

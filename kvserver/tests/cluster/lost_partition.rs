@@ -204,3 +204,31 @@ fn node_that_is_cut_off_is_unready_although_it_leads_a_partition() {
     });
     assert_eq!(cluster.redis(id).run("SET b 1"), "OK");
 }
+
+#[test]
+fn locks_wait_for_a_lost_home_unless_the_operator_drops_them() {
+    let (mut cluster, _) = start();
+    let (home, key) = (node_of(&cluster, "b"), key_elsewhere(&cluster));
+    let other = node_of(&cluster, key);
+    let mut redis = cluster.redis(other);
+    assert_eq!(redis.run(&format!("MSET b old {key} old")), "OK");
+    // The node of the client locks its own partition, and dies before the home responds.
+    cluster.signal(home, Signal::SIGSTOP);
+    redis.send(format!("MSET b new {key} new\r\n").as_bytes()).unwrap();
+    eventually("the key is locked", || cluster.metric(other, "squall_locks").filter(|n| *n > 0.0));
+    cluster.kill_node(other);
+    cluster.kill_node(home);
+    cluster.start_node(other);
+
+    let is_listed = |arguments: &[&str]| {
+        let output = cluster.kvctl(arguments);
+        String::from_utf8_lossy(&output.stdout).contains(&format!(": \"{key}\"")).then_some(())
+    };
+    eventually("the lock is stranded", || is_listed(&["partition", "unlock"]));
+    is_listed(&["doctor"]).unwrap();
+    assert_eq!(cluster.redis(other).run(&format!("SET {{{key}}}2 free")), "OK");
+    assert!(cluster.redis(other).run(&format!("GET {key}")).starts_with("CLUSTERDOWN"));
+    is_listed(&["partition", "unlock", "--force"]).unwrap();
+    assert!(cluster.redis(other).run("FLUSHDB").starts_with("CLUSTERDOWN"));
+    assert_eq!(cluster.redis(other).run(&format!("GET {key}")), "old");
+}

@@ -6,6 +6,7 @@
 #[path = "../harness/mod.rs"]
 mod harness;
 
+mod across;
 mod addresses;
 mod admin_port;
 mod archive;

@@ -62,7 +62,7 @@ pub fn restore(cluster: &Cluster, backup: &Path, options: &[&str]) {
 }
 
 /// Stops a cluster, and gives it a new id. Returns the old directory of node 1.
-fn renew(cluster: &mut Cluster, nodes: usize) -> PathBuf {
+pub fn renew(cluster: &mut Cluster, nodes: usize) -> PathBuf {
     cluster.kill_all();
     cluster.write_config_of(nodes, &[NEW_ID]);
     set_aside(cluster, 1)

@@ -28,19 +28,23 @@ fn fill(redis: &mut Redis, prefix: &str, count: usize, value: &str) -> Vec<Reply
 }
 
 #[test]
-fn keys_of_several_slots_are_refused_and_nothing_runs() {
+fn commands_that_cannot_be_divided_are_refused_and_nothing_runs() {
     let cluster = start();
     let redis = &mut cluster.redis(2);
-    assert_eq!(redis.run("MSET a 1 b 1"), CROSS_SLOT, "also as the first command of a new cluster");
+    assert_eq!(
+        redis.run("MSETNX a 1 b 1"),
+        CROSS_SLOT,
+        "also as the first command of a new cluster"
+    );
     assert_eq!(
         redis.run("SET a 1;INCR b;INCR a;RENAME a b;GET a;MSET {a}1 x {a}2 y;MGET {a}1 {a}2"),
         format!("OK, 1, 2, {CROSS_SLOT}, 2, OK, [x y]")
     );
     assert_eq!(
-        redis.run("MULTI;INCR a;INCR b;EXEC;GET a"),
+        redis.run("MULTI;INCR a;RENAME b f;EXEC;GET a"),
         format!("OK, QUEUED, QUEUED, {CROSS_SLOT}, 2")
     );
-    assert_eq!(redis.run("MULTI;GET a;GET b;EXEC"), format!("OK, QUEUED, QUEUED, {CROSS_SLOT}"));
+    assert_eq!(redis.run("MULTI;GET a;LCS a b;EXEC"), format!("OK, QUEUED, QUEUED, {CROSS_SLOT}"));
     assert_eq!(
         redis.run("WATCH a;MULTI;INCR b;EXEC;WATCH a b"),
         format!("OK, OK, QUEUED, {CROSS_SLOT}, {CROSS_SLOT}")

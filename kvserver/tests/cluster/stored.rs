@@ -196,7 +196,7 @@ fn check_partitions(cluster: &Cluster, keys: usize) {
     for number in 0..keys {
         assert_eq!(redis.run(&format!("GET key:{number}")), format!("value {number}"));
     }
-    assert!(redis.run("MGET key:0 key:1").starts_with("CROSSSLOT"));
+    assert!(redis.run("SWAPDB 0 1").starts_with("CROSSSLOT"));
     assert_eq!(redis.run("FCALL answer 0;SELECT 3;LRANGE list 0 -1"), "42, OK, [a b]");
     assert_eq!(redis.run("CONFIG GET maxmemory-policy"), "[maxmemory-policy allkeys-lfu]");
     let list = cluster.kvctl_ok(&["partition", "list"]);

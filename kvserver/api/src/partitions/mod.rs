@@ -15,6 +15,7 @@ mod seal;
 mod settings;
 mod slot;
 mod survey;
+mod views;
 
 pub use self::compat::{Seat, SeatState, SeatView, incarnation_of_seat};
 pub use self::layout::{
@@ -29,8 +30,8 @@ pub use self::overview::{
 pub use self::recovery::{GENERATION_SHIFT, LogEnd, LogEnds, RecoveryRequest, Takeover};
 pub use self::redundancy::{CAUGHT_UP_ENTRIES_MAX, Redundancy};
 pub use self::report::{
-    Crossings, DatabaseSize, NodeReport, PartitionsRequest, ReplicaReport, SplitRequest,
-    SplitResponse,
+    ContendedKey, Crossings, DatabaseSize, NodeReport, PartitionsRequest, ReplicaReport,
+    SplitRequest, SplitResponse, StrandedLock,
 };
 pub use self::scope::{DatabaseSet, GroupId, Partition, Scope};
 pub use self::seal::SealPoint;
@@ -39,6 +40,7 @@ pub use self::settings::{
 };
 pub use self::slot::{hash_tag, key_slot};
 pub use self::survey::Survey;
+pub use self::views::{VIEWS_IDLE_SECONDS_MAX, ViewsRequest, ViewsStep, WrittenView};
 
 /// The number of slots of a database, as in Redis Cluster.
 pub const SLOTS: u16 = 16384;

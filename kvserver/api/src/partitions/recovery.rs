@@ -23,6 +23,8 @@ pub enum RecoveryRequest {
     /// Stores a part of the snapshot file for [`Operation::Rebuild`](super::Operation::Rebuild).
     /// The node verifies the file after its last part.
     Stage { group: GroupId, index: u64, offset: u64, total_bytes: u64 },
+    /// The response lists the [`StrandedLock`](super::StrandedLock)s of a partition.
+    Unlock { group: GroupId, is_forced: bool },
     /// Makes the node refuse all nodes that have not got the same request, so that its logs end
     /// where they are. The response is [`LogEnds`].
     Fence(Takeover),

@@ -120,6 +120,29 @@ pub struct ReplicaReport {
     /// The Unix time of the last write that it has applied; 0 before the first.
     #[serde(default)]
     pub last_write_ms: u64,
+    /// Of a leader: one of its stranded locks, with the first few keys.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stranded: Option<StrandedLock>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub contended: Option<ContendedKey>,
+}
+
+/// The lock of a transaction whose home has no leader.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct StrandedLock {
+    pub home: GroupId,
+    /// Escaped, for people.
+    pub keys: Vec<String>,
+}
+
+/// The key for whose lock requests have waited longest, in a recent period.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ContendedKey {
+    /// Escaped, for people.
+    pub key: String,
+    pub waits: u64,
+    pub waited_ms: u64,
+    pub period_ms: u64,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]

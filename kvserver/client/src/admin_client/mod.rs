@@ -16,6 +16,7 @@ mod sites;
 mod snapshots;
 #[cfg(feature = "tools")]
 mod source;
+mod views;
 
 use std::io;
 use std::time::Duration;
@@ -33,6 +34,8 @@ pub use snapshots::{BackupProgress, Compaction};
 #[cfg(feature = "tools")]
 #[doc(hidden)]
 pub use source::ClusterSource;
+#[doc(hidden)]
+pub use views::Views;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 

@@ -7,7 +7,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-use squall_api::partitions::{GroupId, LogEnds, RecoveryRequest, Takeover};
+use serde::de::DeserializeOwned;
+use squall_api::partitions::{GroupId, LogEnds, RecoveryRequest, StrandedLock, Takeover};
 use squall_rpc::{Method, RpcError, StatusCode, UNTRACED};
 
 use super::snapshots::SNAPSHOT_TIMEOUT;
@@ -21,6 +22,17 @@ const TERMS_SKIPPED: u64 = 1 << 20;
 impl AdminClient {
     pub fn log_ends(&mut self, node: u64) -> Result<LogEnds, AdminError> {
         decode(node, &self.recover(node, &RecoveryRequest::LogEnds, &[], self.timeout)?)
+    }
+
+    /// See [`RecoveryRequest::Unlock`].
+    pub fn unlock(
+        &mut self,
+        node: u64,
+        group: GroupId,
+        is_forced: bool,
+    ) -> Result<Vec<StrandedLock>, AdminError> {
+        let request = RecoveryRequest::Unlock { group, is_forced };
+        decode(node, &self.recover(node, &request, &[], self.timeout)?)
     }
 
     /// See [`RecoveryRequest::Entries`].
@@ -112,7 +124,7 @@ impl AdminClient {
     }
 }
 
-fn decode(id: u64, response: &[u8]) -> Result<LogEnds, AdminError> {
+fn decode<R: DeserializeOwned>(id: u64, response: &[u8]) -> Result<R, AdminError> {
     serde_json::from_slice(response).map_err(|error| {
         AdminError::Refused(format!("node {id} sent a malformed response: {error}"))
     })

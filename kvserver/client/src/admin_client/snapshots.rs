@@ -176,7 +176,7 @@ impl AdminClient {
     }
 
     /// The file may lack a member. If no node lists it, the call to it fails.
-    fn learn_address(&mut self, id: u64) {
+    pub(super) fn learn_address(&mut self, id: u64) {
         if self.nodes.address(id).is_none() {
             let _ = self.members();
         }
@@ -202,7 +202,7 @@ impl AdminClient {
     }
 
     /// A node numbers the backups of all its groups together, so the chunks name no group.
-    fn receive_backup(
+    pub(super) fn receive_backup(
         &mut self,
         id: u64,
         begun: &BackupResponse,
@@ -243,7 +243,7 @@ impl AdminClient {
         }
     }
 
-    fn wait_for_leader(&mut self) -> Result<u64, AdminError> {
+    pub(super) fn wait_for_leader(&mut self) -> Result<u64, AdminError> {
         let started = Instant::now();
         loop {
             match self.nodes.find_leader() {

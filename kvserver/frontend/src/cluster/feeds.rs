@@ -18,6 +18,11 @@ pub trait Feeds: Send + Sync {
     /// Returns this node's keys, once it has applied all that was committed before the call.
     fn export_view(&self) -> Result<ExportView, BackendError>;
 
+    /// As [`Self::export_view`], with all partitions at one moment. Writes may pause for that.
+    fn export_view_of_one_moment(&self) -> Result<ExportView, BackendError> {
+        self.export_view()
+    }
+
     /// As [`Self::export_view`], of some partitions. `None` if this node does not have them all.
     fn export_view_of(&self, groups: &[GroupId]) -> Result<Option<ExportView>, BackendError>;
 

@@ -2,7 +2,7 @@
 //! partition: the root group.
 
 use squall_api::partitions::GroupId;
-use squall_kvserver_core::command::Call;
+use squall_kvserver_core::command::{Batch, Call, Footprint};
 
 use crate::change_feed::SlotRange;
 
@@ -46,6 +46,12 @@ pub trait Routing: Send + Sync {
 
     /// Returns the partition that runs a call; `None` for one that may need several.
     fn group_of(&self, database: u8, call: &Call) -> Option<GroupId>;
+
+    /// Returns the footprint of a batch whose calls must run as one, if that has several slots of a
+    /// divided database or several partitions.
+    fn crossing(&self, _batch: &Batch) -> Option<Footprint> {
+        None
+    }
 
     /// Returns the groups that have keys.
     fn groups(&self) -> Vec<GroupId>;

@@ -22,7 +22,8 @@ use crate::change_feed::SlotRange;
 use crate::clients::Client;
 use crate::shared::NO_AUTH;
 use crate::{
-    BackendError, BatchKind, ClientSession, Executor, FrontEnd, IsWanted, LeaderLoss, Part, Route,
+    BackendError, BatchKind, ClientSession, Executor, FrontEnd, IsWanted, LeaderLoss, Part, Port,
+    Route,
 };
 
 /// A client that sends a command and closes at once must not lose it to a leadership transfer.
@@ -131,6 +132,13 @@ impl Connection<'_> {
     pub(super) fn send_to_cluster(&mut self, part: &Part) -> Result<BatchOutcome, BackendError> {
         if self.has_left {
             return Err(BackendError::NoLeader);
+        }
+        // That port keeps the rules of Redis Cluster.
+        if part.route.is_none()
+            && self.client.port == Port::Cluster
+            && let Some(footprint) = self.front.cluster.routing.crossing(&part.batch)
+        {
+            return Ok(BatchOutcome::refused(footprint.refusal(), &part.batch));
         }
         let departure = Departure::watch(self.front, &self.client, &self.session);
         let (executor, trace) = (&self.front.cluster.executor, self.trace_parent.as_ref());

@@ -5,8 +5,8 @@
 
 use std::time::{Duration, Instant};
 
-use squall_api::partitions::GroupId;
-use squall_kvserver_core::command::{Batch, Call, Local, flag};
+use squall_api::partitions::{DatabaseSet, GroupId};
+use squall_kvserver_core::command::{Batch, Call, Footprint, Local, flag};
 
 use super::Connection;
 use super::progress::{Goal, NodeProgress};
@@ -60,7 +60,11 @@ impl Connection<'_> {
         };
         match own {
             Some(group) => note(group),
-            None => routing.served_ranges(write.database).into_iter().for_each(|(_, it)| note(it)),
+            None => {
+                let named = Footprint::of(&write.calls, write.database).databases;
+                let databases = named.union(DatabaseSet::of(write.database)).iter();
+                databases.flat_map(|it| routing.served_ranges(it)).for_each(|(_, it)| note(it));
+            }
         }
     }
 

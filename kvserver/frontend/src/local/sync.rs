@@ -61,7 +61,11 @@ pub fn replconf(connection: &mut Connection, args: &[Bytes]) -> Outcome {
 /// `SYNC` sends the file after its length or between two marks, and closes the connection.
 pub fn sync(connection: &mut Connection) -> Outcome {
     ensure!(!connection.copying().is_replica, NO_REPLICAS);
-    let view = current_view(connection)?;
+    let cluster = &connection.front.cluster;
+    let view = match cluster.routing.is_split() && connection.copying().groups.is_none() {
+        true => cluster.feeds.export_view_of_one_moment()?,
+        false => current_view(connection)?,
+    };
     let client = connection.client.identity();
     match send_file(connection, &view) {
         Ok(bytes) => log::info!("sent an RDB file of {bytes} bytes to {client}"),

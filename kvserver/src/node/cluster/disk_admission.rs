@@ -105,7 +105,10 @@ impl DiskAdmission {
     /// Refuses commands that may need space, unless a quorum has some.
     pub fn check(&self, batch: &Batch) -> Result<(), ExecuteFailure> {
         let Some(short) = self.blocking_nodes() else { return Ok(()) };
-        if !batch.has(Shortage::Disk.refused_flags()) || batch.waiting == Waiting::Cancel {
+        if !batch.has(Shortage::Disk.refused_flags())
+            || batch.waiting == Waiting::Cancel
+            || batch.has_piece()
+        {
             return Ok(());
         }
         let short: Vec<_> = short.iter().map(NodeId::to_string).collect();

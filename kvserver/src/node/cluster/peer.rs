@@ -53,6 +53,9 @@ pub(super) struct Peer {
     /// so a pair of nodes has one of each.
     pub forwarding: Arc<Client>,
     pub watching: Arc<Client>,
+    /// The connection for requests that wait for a lock. However many they are, they must not keep
+    /// back the step that ends it.
+    pub queueing: Arc<Client>,
     /// The connection that the partitions share for brief calls. Only the root's is used.
     brief: Client,
     shared_calls: Mutex<SharedCalls>,
@@ -121,6 +124,7 @@ impl Peer {
             client: Arc::new(client(2)?),
             forwarding: Arc::new(client(1)?),
             watching: Arc::new(client(1)?),
+            queueing: Arc::new(client(1)?),
             brief: client(1)?,
             shared_calls: Mutex::default(),
             bulk_client: client(1)?,
@@ -136,8 +140,15 @@ impl Peer {
         self.clients().into_iter().for_each(Client::close);
     }
 
-    fn clients(&self) -> [&Client; 5] {
-        [&self.client, &self.forwarding, &self.watching, &self.brief, &self.bulk_client]
+    fn clients(&self) -> [&Client; 6] {
+        [
+            &self.client,
+            &self.forwarding,
+            &self.watching,
+            &self.queueing,
+            &self.brief,
+            &self.bulk_client,
+        ]
     }
 
     /// Makes a partition's call on the shared connection of `of_root`, or on its own if it has too

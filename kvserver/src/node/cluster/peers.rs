@@ -127,6 +127,11 @@ impl Peers {
         self.read(id, |known| known.peer.watching.clone())
     }
 
+    /// As [`Self::client`], for the requests that wait for a lock.
+    pub fn queueing_client(&self, id: NodeId) -> Option<Arc<Client>> {
+        self.read(id, |known| known.peer.queueing.clone())
+    }
+
     fn peer(&self, id: NodeId) -> Option<Arc<Peer>> {
         self.read(id, |known| known.peer.clone())
     }

@@ -4,14 +4,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use squall_api::partitions::GroupId;
+use squall_kvserver_core::store::Setting;
 use squall_kvserver_core::store::export::ExportView;
 use squall_kvserver_frontend::change_feed::{Compacted, Filter, Page, Selection};
 use squall_kvserver_frontend::{BackendError, EntryId, Feeds};
 
 use super::committed::await_committed_entry;
-use crate::node::oneshot;
 use crate::node::parallel::in_parallel;
-use crate::node::replica::Query;
 use crate::node::request::{GroupHandle, Replica};
 use crate::node::routing::RoutingTable;
 
@@ -50,6 +49,20 @@ impl Feeds for NodeFeeds {
             }
             std::thread::sleep(VIEW_RETRY_PAUSE);
         }
+    }
+
+    fn export_view_of_one_moment(&self) -> Result<ExportView, BackendError> {
+        let table = &self.table;
+        if !table.may_cross() {
+            return self.export_view();
+        }
+        table.serving().try_for_each(|handle| own_replica(handle).map(drop))?;
+        let views = table.views_of_one_moment(|group, revision| {
+            table.of(group).visit_current(table.leader_wait_timeout, move |machine| {
+                machine.is_whole_at(revision).then(|| machine.export_view())
+            })
+        })?;
+        Ok(views.into_iter().reduce(ExportView::join).expect("at least one group serves"))
     }
 
     fn export_view_of(&self, groups: &[GroupId]) -> Result<Option<ExportView>, BackendError> {
@@ -112,14 +125,19 @@ fn own_replica(handle: &GroupHandle) -> Result<Arc<Replica>, BackendError> {
 
 /// Returns a group's keys with all that it has committed; `None` if it has split.
 fn view_of(handle: &GroupHandle, timeout: Duration) -> Result<Option<ExportView>, BackendError> {
-    let replica = own_replica(handle)?;
-    let index = handle.committed_index().ok_or(BackendError::NoLeader)?;
-    let (sender, receiver) = oneshot::pair();
-    let query = Query { wants_export_view: true, ..Query::barrier() };
-    replica.shared.group.read_at(index, query, move |output| sender.send(output.ok()));
-    let output = receiver.wait_until(Instant::now() + timeout);
-    let view = output.flatten().and_then(|output| output.export_view);
-    let view = view.ok_or(BackendError::Overloaded("it lags behind the leader".into()))?;
-    let has_keys = view.revisions().iter().all(|(own, _)| *own == replica.shared.partition);
-    Ok(has_keys.then_some(*view))
+    let (partition, started) = (own_replica(handle)?.shared.partition, Instant::now());
+    while started.elapsed() < timeout {
+        let view = handle.visit_current(timeout, |machine| {
+            // An export takes the view of a read-only store for the last, but pieces still run.
+            let is_read_only = machine.store().settings().get(Setting::ReadOnly) != 0;
+            let awaits_piece = is_read_only && machine.participant().locks().has_writers();
+            (!awaits_piece).then(|| machine.export_view())
+        })?;
+        if let Some(view) = view {
+            let has_keys = view.revisions().iter().all(|(own, _)| *own == partition);
+            return Ok(has_keys.then_some(view));
+        }
+        std::thread::sleep(VIEW_RETRY_PAUSE);
+    }
+    Err(BackendError::NoLeader)
 }

@@ -1,7 +1,7 @@
 //! Shows the front end the node's latest routes.
 
 use squall_api::partitions::GroupId;
-use squall_kvserver_core::command::Call;
+use squall_kvserver_core::command::{Batch, Call, Footprint};
 use squall_kvserver_core::store::hash::key_slot;
 use squall_kvserver_frontend::change_feed::SlotRange;
 use squall_kvserver_frontend::{Division, Routing};
@@ -20,6 +20,10 @@ impl Routing for RoutingTable {
 
     fn group_of(&self, database: u8, call: &Call) -> Option<GroupId> {
         self.routes().group_in_pipeline(call, database)
+    }
+
+    fn crossing(&self, batch: &Batch) -> Option<Footprint> {
+        self.routes().crossing(batch)
     }
 
     fn groups(&self) -> Vec<GroupId> {

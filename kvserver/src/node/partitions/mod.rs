@@ -48,6 +48,7 @@ mod split;
 mod takeover;
 mod target_membership;
 
+use std::path::Path;
 use std::sync::{Arc, OnceLock, mpsc};
 use std::time::{Duration, Instant};
 
@@ -164,7 +165,7 @@ impl Partitions {
             let (partitions, own) = (self.clone(), replica.clone());
             spawn_named(replica.shared.task_name(name), move || task(&partitions, &own));
         };
-        spawn("upkeep", |all, replica| upkeep::run_rounds(replica, all.table.root()));
+        spawn("upkeep", |all, replica| upkeep::run_rounds(replica, &all.table));
         spawn("free-space", |_, replica| upkeep::free_space(&replica.shared));
         spawn("comparison", |all, replica| {
             all.comparisons(replica.group_id()).run(
@@ -190,9 +191,14 @@ impl Partitions {
         &self.comparisons[group.index()]
     }
 
+    /// Returns the node's own directory.
+    pub fn dir(&self) -> &Path {
+        &self.factory.startup.dir
+    }
+
     /// Returns the space that the node may still use. Blocks for the file system.
     pub fn disk_free_bytes(&self) -> Option<u64> {
-        let dir = self.factory.startup.dir.clone();
+        let dir = self.dir().to_owned();
         let space = squall_fiber::run_blocking(move || nix::sys::statvfs::statvfs(&dir)).ok()?;
         Some(space.blocks_available().saturating_mul(space.fragment_size()))
     }

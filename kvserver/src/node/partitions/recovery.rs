@@ -32,6 +32,15 @@ impl Partitions {
                 rebuild::stage(dir, (group, index), offset, total_bytes, part)?;
                 return Ok(Bytes::new());
             }
+            RecoveryRequest::Unlock { group, is_forced } => {
+                let stranded = self.table.stranded_locks(&self.running(group)?.shared, usize::MAX);
+                let (attempts, locks): (Vec<_>, Vec<_>) = stranded.into_iter().unzip();
+                if is_forced {
+                    log::warn!("an operator drops {} locks of partition {group}", locks.len());
+                    self.table.drop_locks(group, attempts).map_err(io::Error::other)?;
+                }
+                return Ok(serde_json::to_vec(&locks)?.into());
+            }
             RecoveryRequest::Fence(_) if root.gauges.level() < features::RECOVERIES => {
                 return Err(io::Error::other(needs_upgrade(features::RECOVERIES)));
             }

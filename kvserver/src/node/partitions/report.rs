@@ -22,6 +22,8 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 const FREE_BYTES_MIN: u64 = 1 << 20;
 /// For how long a node gets no replica after it has failed to create one.
 const REFUSAL_NOTICE: Duration = Duration::from_secs(30);
+/// How many keys of a stranded lock a report names.
+const STRANDED_KEYS_MAX: usize = 3;
 
 impl Partitions {
     /// Serves a request. Blocks for the replicas, and for a change until the root has it. A request
@@ -102,6 +104,7 @@ impl Partitions {
         let needs_snapshot = |it: &&PeerStatus| matches!(it.state, ProgressState::Snapshot { .. });
         // Apart, so that the lock is not held while `is_saved` waits for the disk.
         let is_prepared = self.summary.lock().prepared == Some(replica.group_id());
+        let contended = shared.gauges.contention.lock().worst();
         Some(ReplicaReport {
             partition: shared.partition,
             leader: shared.unless_lost(status.raft.leader),
@@ -117,6 +120,12 @@ impl Partitions {
             bytes: stats.bytes,
             databases: sizes.filter(|size| size.keys > 0).collect(),
             is_prepared,
+            stranded: self
+                .table
+                .stranded_locks(shared, STRANDED_KEYS_MAX)
+                .pop()
+                .map(|(_, lock)| lock),
+            contended,
             is_sealed: placement.is_sealed(),
             is_saved: replica.is_saved(),
             is_disk_full: status.disk_full,

@@ -14,7 +14,9 @@ use squall_kvserver_core::store::{DatabaseStats, Placement, Setting, Store};
 use squall_kvserver_frontend::StoreStats;
 
 use super::checks::Checks;
+use super::contention::Contention;
 use super::figures::Figures;
+use super::lock_queue::LockQueue;
 use super::tier::TierState;
 use crate::node::notify::Notify;
 
@@ -48,6 +50,12 @@ pub(crate) struct Gauges {
     /// Whether `details` has any `user_bytes`. Otherwise other partitions need not take that lock.
     has_user_bytes: AtomicBool,
     pub checks: Arc<Checks>,
+    locks: AtomicU64,
+    /// The partition has a lock or an outbox.
+    has_transactions: AtomicBool,
+    is_wholly_locked: AtomicBool,
+    pub lock_queue: Arc<LockQueue>,
+    pub contention: Mutex<Contention>,
     /// The state of the cold values; used only on a node with `hot_bytes_max`.
     pub tier: Mutex<TierState>,
     /// The group has split, and a child lacks its first snapshot. This log is then the only way to
@@ -172,6 +180,19 @@ impl Gauges {
     /// Returns log time minus Unix time.
     pub fn skew_ms(&self) -> i64 {
         self.skew_ms.load(Relaxed)
+    }
+
+    pub fn locks(&self) -> u64 {
+        self.locks.load(Relaxed)
+    }
+
+    pub fn has_transactions(&self) -> bool {
+        self.has_transactions.load(Relaxed)
+    }
+
+    /// Whether a transaction has all keys of a database.
+    pub fn is_wholly_locked(&self) -> bool {
+        self.is_wholly_locked.load(Relaxed)
     }
 
     pub fn panics(&self) -> u64 {
@@ -321,6 +342,13 @@ impl Gauges {
         self.skew_ms.store(machine.skew_ms(), Relaxed);
         self.tick_due_ms.store(machine.tick_due_ms().unwrap_or(u64::MAX), Relaxed);
         drop(details);
+        let participant = machine.participant();
+        self.locks.store(participant.locks().len() as u64, Relaxed);
+        self.is_wholly_locked.store(participant.locks().has_writer_of_all(), Relaxed);
+        self.has_transactions.store(!participant.is_idle(), Relaxed);
+        if self.lock_queue.is_used() {
+            self.lock_queue.update(participant);
+        }
         if has_changed {
             changes.notify();
         }

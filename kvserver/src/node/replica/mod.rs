@@ -4,9 +4,12 @@
 
 mod barriers;
 mod checks;
+mod contention;
+mod cross_gauges;
 mod figures;
 mod gauges;
 mod last_entries;
+mod lock_queue;
 mod node_gauges;
 mod raft_adapter;
 mod repair;
@@ -19,10 +22,11 @@ pub(super) use self::checks::PERIODIC_CHECK;
 pub(super) use self::figures::Figures;
 pub(super) use self::gauges::Gauges;
 pub(super) use self::last_entries::{Excerpt, LastEntries};
+pub(super) use self::lock_queue::Waited;
 pub(super) use self::node_gauges::{GroupGauges, NodeGauges};
 pub(super) use self::raft_adapter::{
     ColdRead, Outlets, Output, Parsed, Query, RaftGroup, ReplicatedMachine, Served, Unserved,
-    stop_group, visit,
+    stop_group, visit, visit_at,
 };
 pub(super) use self::repair::Repair;
 pub(crate) use self::repair::is_diverged;

@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 use squall_api::partitions::{GROUPS_MAX, GroupId};
 use squall_client::latency::Latencies;
 
+use super::cross_gauges::CrossGauges;
 use super::gauges::Gauges;
 use super::tier_gauges::TierGauges;
 
@@ -15,6 +16,7 @@ pub(crate) struct NodeGauges {
     /// Above the number of each group that has gauges.
     end: AtomicUsize,
     pub tiers: Arc<TierGauges>,
+    pub cross: CrossGauges,
 }
 
 /// The gauges of one group. They outlast the node's replica of the group.
@@ -64,6 +66,7 @@ impl Default for NodeGauges {
             by_group: std::array::from_fn(|_| OnceLock::new()),
             end: AtomicUsize::new(0),
             tiers: Arc::default(),
+            cross: CrossGauges::default(),
         }
     }
 }

@@ -6,6 +6,7 @@
 use std::any::Any;
 use std::borrow::Borrow;
 use std::io::{self, Read};
+use std::ops::ControlFlow;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
@@ -18,7 +19,6 @@ use squall_kvserver_core::state_machine::{
     ApplyError, BatchOutcome, EncodedBundle, Entry, KvStateMachine, LogPosition, Observer,
     ProposalError, RemovalCounts, SplitResult, Stop,
 };
-use squall_kvserver_core::store::export::ExportView;
 use squall_kvserver_core::store::{ColdValue, SnapshotError, Unreadable};
 use squall_kvserver_frontend::change_feed::ChangeFeed;
 use squall_kvserver_frontend::{ApplyObserver, MovableTask, TaskKind, Workers};
@@ -62,10 +62,19 @@ pub(crate) fn visit<R: Send + 'static>(
     group: &RaftGroup,
     work: impl FnOnce(&mut KvStateMachine) -> R + Send + Sync + 'static,
 ) -> Option<R> {
+    visit_at(group, 0, work).wait()
+}
+
+/// As [`visit`], once the entry at `index` is applied, and without the wait.
+pub(in crate::node) fn visit_at<R: Send + 'static>(
+    group: &RaftGroup,
+    index: Index,
+    work: impl FnOnce(&mut KvStateMachine) -> R + Send + Sync + 'static,
+) -> oneshot::Receiver<R> {
     let (sender, result) = oneshot::pair();
     let visitor: Visitor = Box::new(move |machine| sender.send(work(machine)));
-    group.read_at(0, Query { visitor: Some(visitor), ..Query::barrier() }, drop);
-    result.wait()
+    group.read_at(index, Query { visitor: Some(visitor), ..Query::barrier() }, drop);
+    result
 }
 
 type Visitor = Box<dyn FnOnce(&mut KvStateMachine) + Send + Sync>;
@@ -76,8 +85,6 @@ pub(crate) type Parsed = Vec<Entry<Arc<Batch>>>;
 /// The linearizable reads of one or more clients, as of the reader's time.
 #[derive(Default)]
 pub(crate) struct Query {
-    /// Requests [`Output::export_view`].
-    pub wants_export_view: bool,
     pub now_ms: u64,
     /// Bounds the arguments of the commands of scripts.
     pub value_bytes_max: u64,
@@ -103,8 +110,6 @@ pub(crate) struct Output {
     pub index: Index,
     /// One result for each request. A bundle has results only on the node that has proposed it.
     pub results: Vec<Served>,
-    /// The state that the read has seen.
-    pub export_view: Option<Box<ExportView>>,
     _requests: Spent,
 }
 
@@ -288,7 +293,7 @@ impl<O: Observer> ReplicatedMachine<O> {
         if let Some(trace) = self.machine.trace() {
             self.traces.applied(trace, index);
         }
-        Ok(Output { index, results, export_view: None, _requests: Spent::None })
+        Ok(Output { index, results, _requests: Spent::None })
     }
 
     fn apply_encoded(
@@ -389,12 +394,16 @@ impl<O: Observer> ReplicatedMachine<O> {
     fn read_without_scripts(&mut self, query: &Query, batch: &Batch) -> Served {
         // Also for a read that the leader then serves, from a state that is no older.
         self.observer.reads_starting(batch);
-        if self.machine.shows_unlogged_expiry(query.now_ms, batch) {
+        let now_ms = match self.machine.admit_reads(query.now_ms, batch) {
+            ControlFlow::Continue(now_ms) => now_ms,
+            ControlFlow::Break(outcome) => return Ok(outcome),
+        };
+        if self.machine.shows_unlogged_expiry(now_ms, batch) {
             return Err(Unserved::NeedsTick);
         }
         Ok(match self.tier {
-            Some(_) => self.machine.query_warming(query.now_ms, batch, &mut self.random),
-            None => self.machine.query_batch(query.now_ms, batch, &mut self.random),
+            Some(_) => self.machine.query_warming(now_ms, batch, &mut self.random),
+            None => self.machine.query_batch(now_ms, batch, &mut self.random),
         })
     }
 
@@ -518,14 +527,13 @@ impl<O: Observer + 'static> StateMachine for ReplicatedMachine<O> {
                 None => self.read(&query, batch),
             }));
         }
-        let export_view = query.wants_export_view.then(|| Box::new(self.machine.export_view()));
         if query.reports_damage {
             self.in_tier(|tier, _| tier.note_damage());
         }
         if let Some(visitor) = query.visitor {
             visitor(&mut self.machine);
         }
-        Output { index: 0, results, export_view, _requests: Spent::Reads(query.batches) }
+        Output { index: 0, results, _requests: Spent::Reads(query.batches) }
     }
 
     fn may_snapshot(&self) -> bool {

@@ -92,7 +92,8 @@ pub(super) fn prepare_writes<'a, 't>(
         true => Shortage::Disk.refused_flags(),
         false => flag::WRITE | flag::MAY_REPLICATE,
     };
-    let mut paced = batches.filter(|batch| batch.has(paced_flags)).peekable();
+    // The Lock of a piece has waited in its place.
+    let mut paced = batches.filter(|batch| batch.has(paced_flags) && !batch.has_piece()).peekable();
     let mut admitted = None;
     if let Some(first) = paced.peek().copied() {
         // A write makes its whole value unsaved. A large one is then outside the limit.

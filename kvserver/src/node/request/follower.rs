@@ -88,7 +88,6 @@ impl Follower {
         };
         read_check.saw(index);
         let query = Query {
-            wants_export_view: false,
             now_ms,
             value_bytes_max: self.value_bytes_max,
             batches,

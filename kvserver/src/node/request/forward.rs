@@ -105,6 +105,19 @@ impl Forwarder {
             return to.finish(forwarded, request, message);
         }
         let result = to.send(to.leader, request, message);
+        self.count(result, request)
+    }
+
+    /// Sends a request that has met a lock, to wait for its turn at the leader.
+    pub fn queue(&self, to: &Destination, request: &Request) -> ExecuteResult {
+        let client = to.peers.queueing_client(to.leader).ok_or(NO_LEADER)?;
+        let (_, body) = request_to_wire(request, to.group, to.level);
+        let message = (Method::KV_EXECUTE_IN_TURN.of_group(to.group.into()), body);
+        self.count(send(&client, request, message, LEADER_TIMEOUT, to.may_still_lead), request)
+    }
+
+    #[inline]
+    fn count(&self, result: ExecuteResult, request: &Request) -> ExecuteResult {
         if result.is_ok() && !request.is_read() {
             self.writes_completed.fetch_add(1, Relaxed);
         }

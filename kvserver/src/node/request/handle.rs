@@ -7,21 +7,21 @@ use std::time::{Duration, Instant};
 use squall_api::partitions::{GroupId, Partition};
 use squall_client::execute::ExecuteFailure;
 use squall_kvserver_core::command::{Batch, Caller, Reach, flag};
-use squall_kvserver_core::state_machine::Stop;
+use squall_kvserver_core::state_machine::{KvStateMachine, Stop};
 use squall_kvserver_frontend::LeaderLoss;
 use squall_raft::core::types::{Index, NodeId, Term};
 
 use super::access::{Access, Serving};
 use super::failure::NO_LEADER;
 use super::follower::Follower;
-use super::forward::Stale;
+use super::forward::{Destination, Stale};
 use super::leader::Leader;
 use super::replica::Replica;
 use super::sessions::SessionPool;
 use super::types::{Attempt, ExecuteResult, Finish, Request};
 use crate::node::context::NodeContext;
 use crate::node::remote::Remote;
-use crate::node::replica::GroupGauges;
+use crate::node::replica::{GroupGauges, visit_at};
 
 const COMMITTED_INDEX_TIMEOUT: Duration = Duration::from_secs(2);
 const ELECTION_WAIT: Duration = Duration::from_millis(100);
@@ -104,6 +104,24 @@ impl GroupHandle {
         self.conclude(result, request, leader)
     }
 
+    /// As [`Self::attempt`], for a request that has met a lock.
+    #[cold]
+    #[inline(never)]
+    pub fn attempt_in_turn(&self, request: &Request) -> Attempt {
+        let leadership @ (_, leader) = self.leadership();
+        let result = match (leader, self.serving(), &self.access) {
+            (Some(id), Some(own), _) if id == self.node.id => own.leader.execute_in_turn(request),
+            (Some(leader), _, Some(access)) => {
+                let (peers, group, level) = (&self.node.peers, self.group_id(), self.node.level());
+                let may_still_lead = &|| self.leadership() == leadership && self.has_leader();
+                let to = Destination { peers, leader, group, level, may_still_lead };
+                access.forwarder.queue(&to, request)
+            }
+            _ => Err(NO_LEADER),
+        };
+        self.conclude(result, request, leader)
+    }
+
     /// Begins an attempt at a partition without waiting for it, if the request can join a bundle of
     /// this node's replica. [`Self::finish`] must follow.
     pub fn begin(&self, request: &Request) -> Option<Begun> {
@@ -142,6 +160,7 @@ impl GroupHandle {
     ) -> Attempt {
         match result {
             Ok(executed) if executed.outcome.stop == Some(Stop::Moved) => Attempt::StaleRoute,
+            Ok(executed) if executed.must_queue(request) => Attempt::Locked,
             Ok(executed) => Attempt::Done(executed),
             Err(failure) => self.classify(failure, request, leader),
         }
@@ -326,6 +345,17 @@ impl GroupHandle {
             self.unquiesce();
         }
         index
+    }
+
+    /// Runs `work` on this node's replica, once that has all that was committed before the call.
+    pub fn visit_current<R: Send + 'static>(
+        &self,
+        timeout: Duration,
+        work: impl FnOnce(&mut KvStateMachine) -> R + Send + Sync + 'static,
+    ) -> Result<R, ExecuteFailure> {
+        let (own, index) = self.serving().zip(self.committed_index()).ok_or(NO_LEADER)?;
+        let result = visit_at(&own.shared.group, index, work).wait_until(Instant::now() + timeout);
+        result.ok_or_else(|| ExecuteFailure::Overloaded("it lags behind the leader".into()))
     }
 
     /// Waits until this node has the effects of all that was committed before the call.

@@ -8,7 +8,7 @@ use squall_api::SessionError;
 use squall_client::execute::ExecuteFailure;
 use squall_client::latency::StageTimes;
 use squall_kvserver_core::command::{Batch, Call};
-use squall_kvserver_core::state_machine::BatchOutcome;
+use squall_kvserver_core::state_machine::{BatchOutcome, Stop};
 use squall_kvserver_frontend::BatchKind;
 use squall_raft::core::types::NodeId;
 
@@ -69,6 +69,23 @@ pub(crate) struct Executed {
     pub times: Option<StageTimes>,
 }
 
+impl Executed {
+    pub fn locked() -> Self {
+        BatchOutcome::stopped(Vec::new(), Stop::Locked).into()
+    }
+
+    #[inline]
+    pub fn is_locked(&self) -> bool {
+        self.outcome.stop == Some(Stop::Locked)
+    }
+
+    /// Whether `request`, whose result this is, must wait for its turn at the leader.
+    #[inline]
+    pub fn must_queue(&self, request: &Request) -> bool {
+        self.is_locked() && request.batch.waits_for_locks()
+    }
+}
+
 impl From<BatchOutcome> for Executed {
     fn from(outcome: BatchOutcome) -> Self {
         Self { outcome, times: None }
@@ -88,6 +105,8 @@ pub(crate) enum Attempt {
     Done(Executed),
     /// The group has split, and its children have the keys.
     StaleRoute,
+    /// A key is locked. That lasts for long only while another partition has no leader.
+    Locked,
     /// The attempt has reached no leader. `hint` is another node that may lead.
     NoLeader {
         hint: Option<NodeId>,
@@ -106,7 +125,7 @@ impl Attempt {
     pub fn into_result(self) -> ExecuteResult {
         match self {
             Attempt::Done(executed) => Ok(executed),
-            Attempt::StaleRoute => Err(NO_LEADER),
+            Attempt::StaleRoute | Attempt::Locked => Err(NO_LEADER),
             Attempt::NoSession(error) => Err(error.into()),
             Attempt::NoLeader { failure, .. }
             | Attempt::InDoubt(failure)

@@ -180,6 +180,15 @@ impl Dispatcher {
         };
         let steps = Steps::of(&request.batch);
         let routes = self.table.routes();
+        let targets = steps.0.iter().map(|(call, index)| routes.target_of_call(call, *index));
+        let widest = targets
+            .max_by_key(|it| (matches!(it, Target::Refused(_)), matches!(it, Target::Each(..))));
+        if request.is_read() && widest.is_some_and(|target| self.must_cross(target, request)) {
+            let mut replies = self.execute_across(request, connection, ALWAYS)?.replies;
+            // A refusal concerns each call.
+            replies.resize(steps.0.len(), replies.first().cloned().unwrap_or(Frame::Nil));
+            return Ok(BatchOutcome::complete(replies));
+        }
         let partitions = routes.groups().map(|group| &self.table.of(group).partition);
         let extent = match partitions.filter(|partition| steps.concern(routes, partition)).count() {
             0 | 1 => Extent::OneGroup,

@@ -47,6 +47,9 @@ impl Dispatcher {
             None => match routes.target(&request.batch) {
                 Target::One(group) => group,
                 Target::Shared => GroupId::ROOT,
+                target if self.must_cross(target, &request) => {
+                    return self.execute_across(&request, connection, is_wanted);
+                }
                 Target::Each(databases, merge) => {
                     return self.execute_merged(&request, databases, merge, connection, is_wanted);
                 }
@@ -190,10 +193,5 @@ impl Dispatcher {
 }
 
 fn refusal(footprint: &Footprint, batch: &Batch) -> BatchOutcome {
-    let replies = vec![footprint.refusal()];
-    if batch.calls.len() == 1 {
-        BatchOutcome::complete(replies)
-    } else {
-        BatchOutcome::stopped(replies, Stop::Refused)
-    }
+    BatchOutcome::refused(footprint.refusal(), batch)
 }

@@ -12,6 +12,7 @@
 //! |---|---|
 //! | `table.rs`, `routes.rs` | The groups that the node knows; which of them has a key. |
 //! | `dispatch.rs` | Makes the parts of a connection's batch. |
+//! | `across/`, `ledger.rs` | Runs a request atomically in several partitions; what those share. |
 //! | `all_keys.rs`, `merge.rs` | Makes those of a call for all keys; makes one reply of theirs. |
 //! | `client_batch.rs` | Makes those of a `KvClient`'s batch, which has its own session. |
 //! | `anywhere.rs` | Makes those of a read that any partition can serve. |
@@ -24,12 +25,14 @@
 //! Routes may be out of date. A group checks each request against its own scope, and one that has
 //! split refuses it: the state machine returns `Stop::Moved`, which becomes `Attempt::StaleRoute`.
 
+mod across;
 mod all_keys;
 mod anywhere;
 mod changes;
 mod client_batch;
 mod dispatch;
 mod fan_out;
+mod ledger;
 mod merge;
 mod numbering;
 mod part;

@@ -60,7 +60,7 @@ impl Part {
     }
 }
 
-fn first_place(Partition { scope, .. }: &Partition) -> Place {
+pub(super) fn first_place(Partition { scope, .. }: &Partition) -> Place {
     Place { database: scope.databases().first().unwrap_or(0), slot: scope.slots().0 }
 }
 

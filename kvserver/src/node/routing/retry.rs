@@ -30,6 +30,8 @@ pub(super) struct Facts {
     pub has_pooled_session: bool,
     /// The request has waited for a leader for as long as it may.
     pub is_late: bool,
+    /// The request has waited for a lock.
+    pub has_queued: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,6 +42,8 @@ pub(super) enum Next {
     Redirect(NodeId),
     /// Pause, and send it to the leader that this node knows then.
     AwaitLeader,
+    /// Send it to the leader, where it waits for its turn.
+    Queue,
     /// Wait for newer routes, and continue at the group's children.
     FollowSplit,
     /// Number the write in another session.
@@ -66,8 +70,11 @@ pub(super) fn next(attempt: &Attempt, facts: &Facts) -> Next {
         // A parent refuses before it looks at the session, so this ends no earlier doubt.
         Attempt::StaleRoute => after_split,
         _ if facts.has_split => after_split,
+        // The time for a leader may have passed before the request met its first lock.
+        Attempt::Locked if !facts.has_queued && !facts.is_in_doubt => Next::Queue,
         _ if facts.is_late => Next::Return,
         _ if !may_repeat(&[Repeatable::InGroup, Repeatable::AlsoInChildren]) => Next::Return,
+        Attempt::Locked => Next::Queue,
         Attempt::NoLeader { hint: Some(leader), .. } => Next::Redirect(*leader),
         Attempt::NoLeader { hint: None, .. } | Attempt::InDoubt(_) => Next::AwaitLeader,
     }
@@ -78,12 +85,20 @@ mod tests {
     use squall_api::SessionError;
     use squall_client::execute::ExecuteFailure;
 
-    use super::Next::{AwaitLeader, FollowSplit, Redirect, RenewSession, Return};
+    use super::Next::{AwaitLeader, FollowSplit, Queue, Redirect, RenewSession, Return};
     use super::*;
     use crate::node::request::{Executed, NO_LEADER};
 
-    const ATTEMPTS: [&str; 7] =
-        ["done", "stale route", "no leader", "referred", "in doubt", "no session", "rejected"];
+    const ATTEMPTS: [&str; 8] = [
+        "done",
+        "stale route",
+        "no leader",
+        "referred",
+        "in doubt",
+        "no session",
+        "rejected",
+        "locked",
+    ];
 
     fn attempt(name: &str) -> Attempt {
         match name {
@@ -94,6 +109,7 @@ mod tests {
             "in doubt" => Attempt::InDoubt(ExecuteFailure::Indefinite(String::new())),
             "no session" => Attempt::NoSession(SessionError::Expired { seq: 1 }),
             "rejected" => Attempt::Rejected(ExecuteFailure::OutOfMemory(String::new())),
+            "locked" => Attempt::Locked,
             _ => panic!("{name} is no attempt"),
         }
     }
@@ -112,6 +128,7 @@ mod tests {
             has_split: has("split"),
             has_pooled_session: has("pooled"),
             is_late: has("late"),
+            has_queued: has("queued"),
         }
     }
 
@@ -148,6 +165,10 @@ mod tests {
             ("in doubt", "doubt split", FollowSplit),
             ("in doubt", "doubt split kvclient", Return),
             ("in doubt", "doubt split sessionless", Return),
+            // A lock.
+            ("locked", "late", Queue),
+            ("locked", "queued doubt", Queue),
+            ("locked", "queued late", Return),
             // A session that has expired.
             ("no session", "pooled", RenewSession),
             ("no session", "pooled doubt", Return),
@@ -166,7 +187,7 @@ mod tests {
             for name in ATTEMPTS {
                 let is_safe = match next(&attempt(name), &facts) {
                     Return => true,
-                    Redirect(_) | AwaitLeader => facts.repeatable != Repeatable::Nowhere,
+                    Redirect(_) | AwaitLeader | Queue => facts.repeatable != Repeatable::Nowhere,
                     FollowSplit => facts.repeatable == Repeatable::AlsoInChildren,
                     RenewSession => false,
                 };

@@ -94,6 +94,19 @@ impl Routes {
         self.partitions.iter().map(|partition| partition.group)
     }
 
+    /// Returns the groups that have keys of any of these databases.
+    pub fn groups_of(&self, databases: DatabaseSet) -> impl Iterator<Item = GroupId> {
+        let has_any = move |partition: &&Partition| {
+            partition.scope.databases().iter().any(|own| databases.includes(DatabaseSet::of(own)))
+        };
+        self.partitions.iter().filter(has_any).map(|partition| partition.group)
+    }
+
+    /// Returns the footprint of a batch that Redis Cluster would refuse.
+    pub fn crossing(&self, batch: &Batch) -> Option<Footprint> {
+        if let Target::Refused(footprint) = self.target(batch) { Some(footprint) } else { None }
+    }
+
     /// Returns the partitions of a database in the order of their slots, each with its first one.
     pub fn ranges(&self, database: u8) -> &[(u16, Partition)] {
         &self.ranges[usize::from(database)]

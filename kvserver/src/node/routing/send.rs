@@ -13,8 +13,7 @@
 //! - Otherwise one child gets placeholders with that session and number. If the parent has run the
 //!   write, the child returns the parent's replies. If the placeholders run instead, the write
 //!   never has and never will: [`Sent::NeedsRouting`]. The caller then routes it as a new request.
-//!   The connection divides a pipeline, each child runs a `FLUSHALL`, and an `MSET` over several
-//!   slots fails with `CROSSSLOT`.
+//!   The connection divides a pipeline, and an `MSET` becomes a transaction across partitions.
 //!
 //! The doubt ends only with such a response. The result is `Indefinite` if none comes in time, if
 //! the child rejects the write, or if the session has expired. A Redis client sees `UNCERTAIN`.
@@ -78,7 +77,8 @@ pub(super) struct InProgress<'a> {
     doubt: Option<ExecuteFailure>,
     /// The request repeats a number that may have run, in this group or in an ancestor.
     is_repeated: bool,
-    /// A first attempt whose consequences the loop has yet to draw.
+    has_queued: bool,
+    /// An attempt whose consequences the loop has yet to draw.
     failed: Option<Box<Attempt>>,
 }
 
@@ -93,6 +93,7 @@ impl<'a> InProgress<'a> {
             has_pooled_session: false,
             doubt: None,
             is_repeated: false,
+            has_queued: false,
             failed: None,
         }
     }
@@ -125,6 +126,13 @@ impl<'a> InProgress<'a> {
         self.since = Instant::now();
         self.request.received = self.since;
         Ok(())
+    }
+
+    #[cold]
+    #[inline(never)] // Its frame would deepen the stack of every connection.
+    fn queue(&mut self, group: &GroupHandle) {
+        self.has_queued = true;
+        self.failed = Some(Box::new(group.attempt_in_turn(&self.request)));
     }
 
     /// Continues a request in doubt at the group that has its session now, with the same number.
@@ -256,6 +264,8 @@ impl RoutingTable {
                         break attempt;
                     }
                 }
+                // Also if the client has left: as in Redis, a command that has arrived runs.
+                Next::Queue => progress.queue(group),
                 Next::FollowSplit => {
                     if !self.wait_for_routes(progress.route.version, progress.since, is_wanted) {
                         break Attempt::StaleRoute;
@@ -366,6 +376,7 @@ impl RoutingTable {
             follows_keys: part.successor != Successor::None,
             has_split: self.of(progress.route.group).has_passed_on(&progress.request.batch),
             has_pooled_session: progress.has_pooled_session,
+            has_queued: progress.has_queued,
             is_late: waited >= self.leader_wait_timeout
                 || (waited >= STOP_WAIT && self.node.is_stopping()),
         }

@@ -15,6 +15,7 @@ use squall_api::partitions::{GROUPS_MAX, GroupId, Partition};
 use squall_kvserver_core::state_machine::MachineStats;
 use squall_kvserver_frontend::{IsWanted, Route, StoreStats};
 
+use super::ledger::{Attempts, Finished};
 use super::routes::Routes;
 use crate::node::cluster::GroupProgress;
 use crate::node::context::NodeContext;
@@ -35,6 +36,8 @@ pub(crate) struct RoutingTable {
     latest: AtomicUsize,
     /// Held while a handle is added.
     adding: Mutex<()>,
+    pub(super) attempts: Attempts,
+    pub(super) finished: Finished,
 }
 
 impl RoutingTable {
@@ -48,6 +51,8 @@ impl RoutingTable {
             routes: std::array::from_fn(|_| OnceLock::new()),
             latest: AtomicUsize::new(0),
             adding: Mutex::default(),
+            attempts: Attempts::default(),
+            finished: Finished::default(),
         };
         table.routes[0].get_or_init(|| Box::new(Routes::new(0, &[handle.partition])));
         table.by_group[0].get_or_init(|| Box::new(handle));

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
+use squall_api::partitions::WrittenView;
 use squall_kvserver_frontend::sync::StdMutex;
 use squall_raft::core::types::Index;
 use squall_rpc::Status;
@@ -21,7 +22,7 @@ use crate::node::replica::{Query, RaftGroup};
 const CHUNK_BYTES: u64 = 1 << 20;
 /// An idle backup is dropped after this time: its open file may hold the space of a deleted one.
 const IDLE_MAX: Duration = Duration::from_secs(60);
-const BACKUPS_MAX: usize = 8;
+pub(super) const BACKUPS_MAX: usize = 8;
 /// The `backup_id` of a request that starts a backup.
 const NEW_BACKUP: u64 = 0;
 
@@ -65,8 +66,14 @@ impl Backups {
             group.read(Query::barrier()).map_err(failed)?;
         }
         group.take_snapshot().map_err(failed)?;
-        let (snapshot, file, total_bytes) = group.open_snapshot().map_err(failed)?;
-        let index = snapshot.index;
+        let (snapshot, file, _) = group.open_snapshot().map_err(failed)?;
+        let WrittenView { backup_id, index, total_bytes } = self.add(file, snapshot.index)?;
+        Ok(BackupResponse { backup_id, index, total_bytes, ..BackupResponse::default() })
+    }
+
+    /// Makes a snapshot file a backup, whose chunks a client can read.
+    pub fn add(&self, file: File, index: Index) -> Result<WrittenView, Status> {
+        let total_bytes = file.metadata().map_err(failed)?.len();
         let mut open = self.0.lock();
         open.make_room()?;
         open.last_id += 1;
@@ -74,7 +81,7 @@ impl Backups {
         let backup = Backup { file: Arc::new(file), index, total_bytes, read_at: Instant::now() };
         open.by_id.insert(backup_id, backup);
         log::info!("the snapshot at {index} is read as backup {backup_id}, {total_bytes} bytes");
-        Ok(BackupResponse { backup_id, index, total_bytes, ..BackupResponse::default() })
+        Ok(WrittenView { backup_id, index, total_bytes })
     }
 
     fn read(&self, backup_id: u64, offset: u64) -> Result<BackupResponse, Status> {

@@ -97,7 +97,7 @@ impl ExecuteService {
             if request.session.is_none() || request.is_read() {
                 return Err(failed("a bundle has only writes with sessions"));
             }
-            Ok(Write { request, parsed: received })
+            Ok(Write { request, parsed: received, has_turn: false })
         };
         let writes: Vec<Write> = requests.into_iter().map(decode).collect::<Result<_, Status>>()?;
         let results = replica.leader.write_forwarded(&writes);
@@ -167,6 +167,8 @@ impl ExecuteService {
         let peer = &context.peer;
         let result = if context.method == Method::KV_EXECUTE {
             self.execute_by_names(peer, request)
+        } else if context.method.of_group(0) == Method::KV_EXECUTE_IN_TURN {
+            replica.leader.execute_in_turn(request)
         } else {
             execute_as_leader(replica, peer, request)
         };

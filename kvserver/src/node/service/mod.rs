@@ -8,6 +8,7 @@ mod compaction;
 mod execute;
 mod failure;
 mod held;
+mod views;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -23,6 +24,7 @@ use squall_rpc::{CallContext, Handler, Method, PeerIdentity, Status, StatusCode,
 use self::backups::Backups;
 use self::execute::ExecuteService;
 use self::failure::failed;
+use self::views::Views;
 use super::admin::{self, Admin};
 use super::cluster::{
     Carrier, Inbox, MajorityCheck, MemberChanges, receive_snapshot_chunk, serve_lost_value,
@@ -37,7 +39,8 @@ pub(super) struct Service {
     node: Arc<NodeContext>,
     admin: Arc<Admin>,
     execute: ExecuteService,
-    backups: Backups,
+    backups: Arc<Backups>,
+    views: Arc<Views>,
     members: MemberChanges,
     inbox: Inbox,
     /// The ids of the other passwords that the node accepts.
@@ -51,9 +54,12 @@ fn node_id(peer: &PeerIdentity) -> Option<NodeId> {
 
 impl Service {
     pub fn new(admin: Arc<Admin>) -> Self {
+        let (backups, table) = (Arc::<Backups>::default(), admin.partitions.table.clone());
+        let (cluster_id, dir) = (admin.config.settings.cluster_id, admin.partitions.dir());
         Self {
             execute: ExecuteService::new(&admin),
-            backups: Backups::default(),
+            views: Arc::new(Views::new(table, backups.clone(), cluster_id, dir.join("views"))),
+            backups,
             members: admin.root.new_member_changes().with_partitions(admin.partitions.clone()),
             inbox: Inbox::default(),
             handshake_ids: admin.transition.handshake_ids(&admin.config.settings),
@@ -94,7 +100,9 @@ impl Service {
 
     fn serve_without_replica(&self, method: Method, body: Bytes) -> Result<Bytes, Status> {
         match method.of_group(0) {
-            kind @ (Method::KV_EXECUTE_BATCH | Method::KV_EXECUTE_BUNDLE) => {
+            kind @ (Method::KV_EXECUTE_BATCH
+            | Method::KV_EXECUTE_IN_TURN
+            | Method::KV_EXECUTE_BUNDLE) => {
                 let leader = self.router_of(method).and_then(GroupHandle::leader);
                 self.execute.refer(kind, body, leader.filter(|id| *id != self.node.id))
             }
@@ -174,7 +182,8 @@ impl Handler for Service {
         let shared = &*replica.shared;
         let (group, front_state) = (&shared.group, &self.node.front_state);
         match (method, node) {
-            (Method::KV_EXECUTE, _) | (Method::KV_EXECUTE_BATCH, Some(_)) => {
+            (Method::KV_EXECUTE, _)
+            | (Method::KV_EXECUTE_BATCH | Method::KV_EXECUTE_IN_TURN, Some(_)) => {
                 self.execute.serve(replica, context, body)
             }
             (Method::KV_EXECUTE_BUNDLE, Some(_)) => self.execute.serve_bundle(replica, body),
@@ -219,6 +228,7 @@ impl Handler for Service {
             (Method::KV_BACKUP, _) => {
                 Ok(proto::encode(&self.backups.serve(group, &proto::decode(body)?)?))
             }
+            (Method::KV_VIEWS, _) => self.views.serve(&body),
             (Method::KV_COMMITTED, _) => {
                 let (cluster_id, request) =
                     (self.admin.config.settings.cluster_id, proto::decode(body)?);

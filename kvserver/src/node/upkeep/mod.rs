@@ -3,7 +3,7 @@
 //! `start.rs` spawns the tasks that a node has once: `names.rs`, `standby.rs`, `certificates.rs`
 //! and `workers/`.
 //! `partitions/mod.rs` spawns the tasks that each replica has: `free_space.rs`, `comparison.rs` and
-//! `rounds.rs`, which also drives `leader_wait.rs` and `presence.rs`. It also spawns
+//! `rounds.rs`, which also drives `leader_wait.rs`, `overdue.rs` and `presence.rs`. It also spawns
 //! `all_replicas.rs`, `disk_budget.rs` and, with a `hot_bytes_max`, `tier_controller.rs` and
 //! `heap.rs`.
 //!
@@ -18,6 +18,7 @@ mod free_space;
 mod heap;
 mod leader_wait;
 mod names;
+mod overdue;
 mod presence;
 mod rounds;
 mod standby;

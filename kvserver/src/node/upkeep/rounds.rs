@@ -15,10 +15,11 @@ use squall_raft::core::Status;
 use squall_raft::group::ProposeError;
 
 use super::leader_wait::LeaderWait;
+use super::overdue::Settlers;
 use super::presence::OwnerWatch;
 use crate::node::cluster::{Purpose, is_clock_off};
 use crate::node::request::Replica;
-use crate::node::routing::share_from_own_root;
+use crate::node::routing::{RoutingTable, share_from_own_root};
 use crate::node::shared::Shared;
 
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -28,19 +29,21 @@ const TICKS_MAX: usize = 256;
 struct Upkeep<'a> {
     shared: &'a Shared,
     replica: &'a Replica,
-    root: &'a Replica,
+    table: &'a Arc<RoutingTable>,
+    settlers: Settlers,
     owner_watch: OwnerWatch,
     leader_wait: LeaderWait,
     /// Whether the wall clock was off in the previous round.
     was_clock_off: bool,
 }
 
-pub(crate) fn run_rounds(replica: &Arc<Replica>, root: &Replica) {
+pub(crate) fn run_rounds(replica: &Arc<Replica>, table: &Arc<RoutingTable>) {
     let shared = &replica.shared;
     let mut upkeep = Upkeep {
         shared,
         replica,
-        root,
+        table,
+        settlers: Settlers::default(),
         owner_watch: OwnerWatch::new(replica.clone()),
         leader_wait: LeaderWait::default(),
         was_clock_off: false,
@@ -90,6 +93,7 @@ impl Upkeep<'_> {
         if self.shared.partition.group.is_root() {
             self.correct_log_time(now_ms)?;
         }
+        self.settlers.start(self.table, self.shared, now_ms);
         // Without writes log time would stand still, and expired keys would stay in memory.
         for _ in 0..TICKS_MAX {
             if !gauges.is_tick_due(now_ms) {
@@ -103,7 +107,7 @@ impl Upkeep<'_> {
         }
         // Last, because it waits for the root's applier.
         if !self.shared.partition.group.is_root() && !self.shared.has_children() {
-            share_from_own_root(self.root, self.replica);
+            share_from_own_root(self.table.root(), self.replica);
         }
         Ok(())
     }

@@ -119,7 +119,7 @@ fn moments_before_across_and_after_splits_restore_and_undo_a_flush() {
     assert!(number(&archive.verify()["compared_snapshots"]) >= 5);
 
     let flushes = archive.json(&["log", "--command", "flushall"]);
-    assert!(flushes.len() == 5 && flushes.is_sorted_by_key(|it| number(&it["unix_ms"])));
+    assert_eq!(flushes.len(), 1);
     let before = ["--before", flushes[0]["entry"].as_str().unwrap()];
     assert_eq!(archive.restore_counters(&before), (6, vec![second; COUNTERS]));
     archive.refuses(&["--before", "9:1"], "no group 9");

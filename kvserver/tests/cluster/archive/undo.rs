@@ -7,7 +7,7 @@ use super::*;
 use crate::harness::Redis;
 use crate::operator::json;
 
-fn start(archive: &Archive, nodes: usize, settings: &[&str]) -> (Cluster, Archiver) {
+pub(super) fn start(archive: &Archive, nodes: usize, settings: &[&str]) -> (Cluster, Archiver) {
     let key_file = archive.key_file.as_ref().unwrap().display();
     let of_archive = format!("backup_url={}\nbackup_key_file={key_file}", archive.url());
     let mut cluster = Cluster::prepare_to_grow(nodes, nodes, &[settings, &[&of_archive]].concat());
@@ -19,7 +19,7 @@ fn start(archive: &Archive, nodes: usize, settings: &[&str]) -> (Cluster, Archiv
 }
 
 /// Returns the last entry of a command.
-fn entry_of(cluster: &Cluster, archive: &Archive, command: &str) -> String {
+pub(super) fn entry_of(cluster: &Cluster, archive: &Archive, command: &str) -> String {
     archive.wait_for_present();
     let lines = cluster.kvctl(&["backup", "log", "--command", command, "--json"]).stdout;
     let lines = serde_json::Deserializer::from_slice(&lines).into_iter::<Value>();

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use squall_api::partitions::{GroupId, PartitionMap};
+use squall_client::admin_client::{BackupProgress, Views};
 use squall_client::{AdminClient, AdminError};
 use squall_rpc::tls::Stream;
 
@@ -60,10 +61,12 @@ fn write_tar(
     map: &PartitionMap,
     mut body: &ChunkedBody,
 ) -> Result<(), AdminError> {
-    for partition in map.partitions() {
-        write_group(client, partition.group, body)?;
+    let mut views = client.take_views(None)?;
+    let of_map = || map.partitions().iter().map(|partition| partition.group).collect();
+    for group in views.as_ref().map_or_else(of_map, Views::groups) {
+        write_group(client, views.as_mut(), group, body)?;
     }
-    write_group(client, GroupId::ROOT, body)?;
+    write_group(client, None, GroupId::ROOT, body)?;
     // The snapshot of a partition that has split has no keys.
     if client.partition_map()? != *map {
         return Err(AdminError::NotNow("a split has begun meanwhile".into()));
@@ -74,6 +77,7 @@ fn write_tar(
 /// Writes a group's snapshot as one file of the tar file. Waits for the group to have a leader.
 fn write_group(
     client: &mut AdminClient,
+    mut views: Option<&mut Views>,
     group: GroupId,
     mut body: &ChunkedBody,
 ) -> Result<(), AdminError> {
@@ -82,11 +86,15 @@ fn write_group(
     let received = loop {
         let mut header_written = None;
         // The first progress comes before the first byte, and has the length.
-        let result = client.backup_group(group, None, &mut content, &mut |progress| {
+        let progress = &mut |progress: BackupProgress| {
             let write_header =
                 || body.write_all(header_of(group, progress.total_bytes)?.as_bytes());
             header_written.get_or_insert_with(write_header).is_ok()
-        });
+        };
+        let result = match &mut views {
+            Some(views) => client.backup_view(views, group, &mut content, progress),
+            None => client.backup_group(group, None, &mut content, progress),
+        };
         match (header_written.transpose()?, result) {
             (None, Err(AdminError::NotNow(_))) if Instant::now() < deadline => {
                 std::thread::sleep(RETRY_PAUSE);

@@ -140,6 +140,10 @@ fn report(admin: &Admin, request: &ConsoleRequest, window: Window, language: Lan
     for report in nodes.values_mut().flatten() {
         if hides_keys {
             hide_keys(&mut report.workload);
+            for replica in report.partitions.iter_mut().flat_map(|it| &mut it.node.replicas) {
+                replica.contended = None;
+                replica.stranded.iter_mut().for_each(|lock| lock.keys = vec!["…".into()]);
+            }
         }
         workload.merge(&report.workload);
     }

@@ -1,5 +1,6 @@
 //! The admin port's `/metrics` page. `docs/metrics.md` lists the metrics.
 
+mod across;
 mod placement;
 mod tiers;
 
@@ -54,6 +55,7 @@ fn collect(admin: &Admin) -> Registry {
     register_raft_gauges(&mut registry, table, &groups);
     register_partitions(&mut registry, table, &groups);
     placement::register(&mut registry, admin);
+    across::register(&mut registry, table);
     tiers::register(&mut registry, &admin.node.gauges.tiers);
     register_crossings(&mut registry, admin.node.front_state.crossings.report());
     let fibers = squall_fiber::current_metrics();

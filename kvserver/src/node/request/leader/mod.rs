@@ -5,6 +5,7 @@
 
 mod in_flight;
 mod read;
+mod turns;
 mod write;
 
 use std::sync::Arc;

@@ -60,7 +60,6 @@ impl Leader {
         now_ms: u64,
     ) -> Result<Vec<Served>, ExecuteFailure> {
         let query = Query {
-            wants_export_view: false,
             now_ms,
             value_bytes_max: self.value_bytes_max,
             batches,

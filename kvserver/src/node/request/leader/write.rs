@@ -30,10 +30,19 @@ pub(crate) struct Write {
     pub request: Request,
     /// When it has reached the leader's request path.
     pub parsed: Instant,
+    /// It has waited in the queue for locks.
+    pub has_turn: bool,
+}
+
+impl Write {
+    #[inline]
+    pub(super) fn of(request: &Request) -> Self {
+        Self { request: request.clone(), parsed: Instant::now(), has_turn: false }
+    }
 }
 
 /// The writes of a bundle that may not enter the log, by their positions in ascending order.
-type Refusals = Vec<(usize, ExecuteFailure)>;
+type Refusals = Vec<(usize, ExecuteResult)>;
 
 /// The state of the store when writes are admitted.
 enum Memory {
@@ -65,6 +74,7 @@ impl Memory {
     /// Refuses a write that needs memory, if there is none.
     fn admit(&self, batch: &Batch) -> Result<(), ExecuteFailure> {
         match self {
+            Memory::Full(_) | Memory::NotEvicted(_) if batch.has_piece() => Ok(()),
             // A waiter that repeats its request must get through. A blocking move needs no memory.
             Memory::Full(reason)
                 if batch.has(Shortage::Memory.refused_flags())
@@ -95,8 +105,17 @@ fn encode_bundle(requests: &Parsed) -> Bytes {
 impl Leader {
     /// Proposes a write, with others if it is small, and waits until it is applied.
     pub fn write(&self, request: &Request) -> ExecuteResult {
+        self.submit(request, Write::of)
+    }
+
+    #[inline(always)] // A frame of its own would deepen the stack of every connection.
+    pub(super) fn submit(
+        &self,
+        request: &Request,
+        to_write: impl FnOnce(&Request) -> Write,
+    ) -> ExecuteResult {
         let _prepared = self.prepare([&request.batch].into_iter())?;
-        let write = Write { request: request.clone(), parsed: Instant::now() };
+        let write = to_write(request);
         match bundles::joining_bytes(&self.shared, request) {
             Some(bytes) => {
                 bundles::or_lost(self.writes.execute(write, bytes, |all| self.write_bundle(&all)))
@@ -116,8 +135,7 @@ impl Leader {
             move |all: Vec<_>| own.write_bundle(&all)
         };
         let bytes = bundles::joining_bytes(&self.shared, request)?;
-        let write = Write { request: request.clone(), parsed: Instant::now() };
-        let ticket = self.writes.join(write, bytes, runner);
+        let ticket = self.writes.join(Write::of(request), bytes, runner);
         Some(Box::new(|_, _| bundles::or_lost(ticket.wait())))
     }
 
@@ -158,7 +176,7 @@ impl Leader {
             Ok(now_ms) => now_ms,
             Err(failure) => {
                 return (
-                    (0..writes.len()).map(|at| (at, failure.clone())).collect(),
+                    (0..writes.len()).map(|at| (at, Err(failure.clone()))).collect(),
                     Parsed::new(),
                 );
             }
@@ -173,8 +191,10 @@ impl Leader {
             admitted.push(Entry::admitted(proposal, admission, admitted.len() as u32));
             Ok(())
         };
-        let refusals =
-            writes.iter().enumerate().filter_map(|(at, it)| Some((at, admit(it).err()?)));
+        let refusals = writes.iter().enumerate().filter_map(|(at, write)| {
+            let must_wait = self.would_overtake(write);
+            Some((at, if must_wait { Ok(Executed::locked()) } else { Err(admit(write).err()?) }))
+        });
         (refusals.collect(), admitted)
     }
 
@@ -193,7 +213,7 @@ impl Leader {
         let mut refusals = refusals.into_iter().peekable();
         for (at, write) in writes.iter().enumerate() {
             results.push(match (refusals.next_if(|(refused, _)| *refused == at), &mut applied) {
-                (Some((_, refusal)), _) => Err(refusal),
+                (Some((_, refusal)), _) => refusal,
                 (None, Some(Ok(applied))) => {
                     self.finish(write, applied).unwrap_or_else(|| self.write_again(write))
                 }
@@ -206,6 +226,9 @@ impl Leader {
 
     #[inline(never)] // As `encode_bundle`.
     fn write_alone(&self, write: &Write) -> ExecuteResult {
+        if self.would_overtake(write) {
+            return Ok(Executed::locked());
+        }
         let reserved = self.in_flight.reserve(self, [&*write.request.batch].into_iter());
         let entry = self.admit_and_encode(&write.request)?;
         let mut applied = self.wait_for(self.propose(entry, None))?;
@@ -277,6 +300,10 @@ impl Leader {
     /// Evicts keys from a full store, if one of `batches` may need memory.
     fn make_room<'a>(&self, mut batches: impl Iterator<Item = &'a Batch>) -> Memory {
         let Some(reason) = self.memory.refusal() else { return Memory::Available };
+        // Nothing can be evicted now. A write that meets the lock is admitted again after it.
+        if self.shared.gauges.is_wholly_locked() && self.memory.eviction_order().is_some() {
+            return Memory::Available;
+        }
         match batches.any(may_need_memory).then(|| self.evict()) {
             Some(Ok(Eviction::MadeRoom)) => Memory::Available,
             Some(Err(failure)) => Memory::NotEvicted(failure),
@@ -327,7 +354,7 @@ impl Leader {
     /// Takes the result of the next request of an entry, and records the durations of its stages.
     /// Returns `None` if the request needs another admission.
     fn finish(&self, write: &Write, applied: &mut Applied) -> Option<ExecuteResult> {
-        let Write { ref request, parsed } = *write;
+        let Write { ref request, parsed, .. } = *write;
         let served = applied.results.next().expect("an entry has a result for each request");
         let outcome = match served {
             Ok(outcome) if outcome.stop == Some(Stop::Outgrown) => return None,

@@ -32,9 +32,9 @@ const SAVE_HELP: &str = "\
 The backup includes every write that was acknowledged before this command. It replaces an existing
 file only once it is complete, verified and durable.
 
-If the cluster has partitions, the backup is a directory with one file per partition. Each partition
-is saved at a different point in time. Of a partition that has no quorum, the backup has the state
-of its best replica, or no keys, and says so whenever it is read.
+If the cluster has partitions, the backup is a directory with one file per partition, all of one
+moment. Of a partition that has no quorum, the backup has the state of its best replica, or no keys,
+and says so whenever it is read.
 
 Example, for a nightly job:
   kvctl -f cluster.conf snapshot save /backup/squall-$(date +%F).snap";

@@ -58,8 +58,7 @@ FILE is a point-in-time copy of the keys and functions, with every write that wa
 before the command. It replaces an older file only when it is complete and on disk. Redis from 7.0
 on and Valkey load it; if hash fields expire, it needs Redis 7.4 or, with --valkey, Valkey 9. kvctl
 needs memory for the keys, and disk space for a temporary backup next to the file. With --url, the
-server produces the file instead, and kvctl downloads it with SYNC. If the cluster has partitions,
-each is copied at a different point in time.
+server produces the file instead, and kvctl downloads it with SYNC.
 
 With --to, kvctl copies all data to a running server, and then replicates each change. To switch
 over, type `switch` and Enter, or send SIGUSR1. kvctl compares both sides, makes the cluster refuse

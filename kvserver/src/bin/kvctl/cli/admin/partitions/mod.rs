@@ -2,6 +2,7 @@
 
 mod recover;
 mod split;
+mod unlock;
 mod view;
 
 use std::ffi::OsString;
@@ -71,7 +72,7 @@ Exit code 2: a partition has no leader.";
 pub enum Database {
     /// List the databases that have keys or partitions, with their counts of cross-slot commands.
     ///
-    /// A cross-slot command uses keys of several hash slots, so it fails with CROSSSLOT once the
+    /// A cross-slot command uses keys of several hash slots, so it is slower or fails once the
     /// database is divided among partitions. Each node counts these commands from its start.
     List,
     /// Split (shard) a database into partitions, without downtime.
@@ -121,6 +122,9 @@ pub enum Partition {
     /// Start a partition again that has lost its quorum: from a replica, a backup, or empty.
     #[command(after_help = recover::HELP)]
     Recover(recover::Recover),
+    /// List or free the keys that transactions keep locked because a partition has no quorum.
+    #[command(after_help = unlock::HELP)]
+    Unlock(unlock::Unlock),
 }
 
 impl Database {
@@ -177,6 +181,7 @@ impl Partition {
                 Ok(ExitCode::SUCCESS)
             }
             Partition::Recover(recover) => recover.run(cluster, file),
+            Partition::Unlock(unlock) => unlock.run(cluster),
             Partition::Move(request) => request.run(cluster),
             Partition::Cancel { group } => {
                 let text = format!(

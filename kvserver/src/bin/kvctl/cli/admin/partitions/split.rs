@@ -20,9 +20,9 @@ A partition is a shard with its own leader and replicas, and can use its own CPU
 node's only worker thread is busy, other cores are idle, and there are hundreds of clients. A split
 cannot be undone: partitions never merge.
 
-  kvctl database split 0 --into 8    divides database 0 by hash slot, like Redis Cluster. A command,
-                                     transaction or script then fails with CROSSSLOT unless all its
-                                     keys are in one slot. Keys with the same {tag} share a slot.
+  kvctl database split 0 --into 8    divides database 0 by hash slot. A request with keys of several
+                                     slots then costs more, or fails with CROSSSLOT; see
+                                     docs/transactions.md. Keys with one {tag} share a slot.
   kvctl database split 3             moves all of database 3 into one partition of its own.
 
 Before the first split, every node has all data. Afterwards each partition has 3 replicas, so more

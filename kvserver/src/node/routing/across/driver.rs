@@ -1,0 +1,288 @@
+//! What reads and writes across partitions share: rounds of requests, locks, and further attempts.
+//!
+//! The first attempt locks all partitions at once, and never waits. After a conflict the node
+//! releases its locks, and takes them in the order of the groups. So no wait is part of a cycle.
+//! An attempt never waits for an election while it holds locks.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+use squall_client::execute::ExecuteFailure;
+use squall_kvserver_core::command::{Batch, Call, Footprint, Stamp, flag};
+use squall_kvserver_core::cross::{
+    Ack, AttemptId, Claim, IfLocked, KeySet, Position, Step, Verdict,
+};
+use squall_kvserver_core::state_machine::BatchOutcome;
+use squall_kvserver_frontend::{BatchKind, ClientSession, IsWanted, Route};
+use squall_resp::Frame;
+
+use crate::node::request::{NO_LEADER, Request};
+use crate::node::routing::part::{Part, Successor};
+use crate::node::routing::routes::Routes;
+use crate::node::routing::send::{SendResult, Sent};
+use crate::node::routing::table::RoutingTable;
+
+/// For how long the locks of a node that has failed stay. An attempt that was too slow for its
+/// lease gets twice as long the next time.
+const LEASE_MIN: Duration = Duration::from_millis(500);
+const LEASE_MAX: Duration = Duration::from_secs(16);
+/// How long a request searches for a leader while its attempt holds locks.
+const SEARCH_MAX: Duration = Duration::from_millis(50);
+/// Only faults make a request need more than a few attempts.
+const ATTEMPTS_MAX: u32 = 32;
+/// By how much the log times of partitions may differ.
+pub(super) const CLOCK_DIFFERENCE_MAX: Duration = Duration::from_secs(1);
+
+/// Why an attempt has ended without a result. Unless it is in doubt, it has had no effect.
+pub(super) enum Setback {
+    /// Another request has locked or changed a key.
+    Conflict,
+    /// The attempt has lost a lock, or its routes or its epoch are out of date.
+    Outdated,
+    /// The client gets this error reply.
+    Refused(Frame),
+    Failed(ExecuteFailure),
+}
+
+impl From<ExecuteFailure> for Setback {
+    fn from(failure: ExecuteFailure) -> Self {
+        Setback::Failed(failure)
+    }
+}
+
+impl Setback {
+    /// For a reply of another node that has not the expected form.
+    pub fn unexpected(replies: &[Frame]) -> Self {
+        let error = replies.iter().find(|reply| reply.is_error()).cloned();
+        Setback::Refused(error.unwrap_or(Frame::error("ERR a partition's reply is malformed")))
+    }
+
+    /// For a request that a split has made impossible.
+    pub fn indivisible(request: &Batch) -> Self {
+        Setback::Refused(Footprint::of(&request.calls, request.database).refusal())
+    }
+
+    pub fn clocks_differ() -> Self {
+        Setback::Refused(Frame::error("TRYAGAIN the clocks of the partitions differ by over 1 s"))
+    }
+}
+
+/// Whether a request waits for a leader.
+#[derive(Clone, Copy)]
+pub(super) enum LeaderWait {
+    /// As any request does, until its client leaves.
+    WhileWanted,
+    /// Also after its client has left: others wait for its locks.
+    Regardless,
+    /// For [`SEARCH_MAX`].
+    Brief,
+}
+
+/// The locks of one attempt.
+pub(super) struct Held {
+    pub attempt: AttemptId,
+    /// The partitions that may have one, in the order of their groups.
+    pub routes: Vec<Route>,
+    /// The replies of those that have granted it.
+    pub grants: Vec<Ack>,
+}
+
+/// Drives one request.
+pub(super) struct Driver<'a> {
+    pub table: &'a Arc<RoutingTable>,
+    connection: &'a mut ClientSession,
+    is_wanted: IsWanted<'a>,
+    lease: Duration,
+    if_locked: IfLocked,
+    /// An earlier attempt has not reached some leader.
+    has_missed_leader: bool,
+}
+
+/// Stands for a connection in the node's own requests.
+pub(super) fn own_connection() -> ClientSession {
+    ClientSession::new(0, SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)))
+}
+
+/// Returns the replies of a part that only its own group can run.
+pub(super) fn replies_of(sent: SendResult) -> Result<Vec<Frame>, Setback> {
+    match sent? {
+        Sent::Done(executed) if executed.is_locked() => Err(Setback::Conflict),
+        Sent::Done(executed) => Ok(executed.outcome.replies),
+        Sent::NeedsRouting => Err(Setback::Outdated),
+    }
+}
+
+/// Makes the result of [`Driver::retry`] the outcome of a client's `request`.
+pub(super) fn outcome_of(result: Result<Vec<Frame>, Frame>, request: &Batch) -> BatchOutcome {
+    result.map_or_else(|error| BatchOutcome::refused(error, request), BatchOutcome::complete)
+}
+
+impl<'a> Driver<'a> {
+    pub fn new(
+        table: &'a Arc<RoutingTable>,
+        connection: &'a mut ClientSession,
+        is_wanted: IsWanted<'a>,
+    ) -> Self {
+        Self {
+            table,
+            connection,
+            is_wanted,
+            lease: LEASE_MIN,
+            if_locked: IfLocked::Fail,
+            has_missed_leader: false,
+        }
+    }
+
+    /// Makes attempts with the latest routes, until one has a result or an error reply.
+    pub fn retry<R>(
+        &mut self,
+        mut attempt: impl FnMut(&mut Self, &'a Routes) -> Result<R, Setback>,
+    ) -> Result<Result<R, Frame>, ExecuteFailure> {
+        let mut first_failure = None;
+        for _ in 0..ATTEMPTS_MAX {
+            let started = Instant::now();
+            match attempt(self, self.table.routes()) {
+                Ok(result) => return Ok(Ok(result)),
+                Err(Setback::Refused(error)) => return Ok(Err(error)),
+                Err(Setback::Conflict) => self.if_locked = IfLocked::Wait,
+                Err(Setback::Outdated) => {}
+                Err(Setback::Failed(
+                    ExecuteFailure::NotLeader { .. } | ExecuteFailure::Unreachable(_),
+                )) => {
+                    let waited = first_failure.get_or_insert(started).elapsed();
+                    let is_late = waited >= self.table.leader_wait_timeout;
+                    if is_late || self.table.node.is_stopping() || !(self.is_wanted)() {
+                        return Err(NO_LEADER);
+                    }
+                    self.has_missed_leader = true;
+                    continue;
+                }
+                Err(Setback::Failed(failure)) => return Err(failure),
+            }
+            self.table.node.gauges.cross.repeats.fetch_add(1, Relaxed);
+            if started.elapsed() >= self.lease {
+                self.lease = LEASE_MAX.min(2 * self.lease);
+            }
+        }
+        Err(ExecuteFailure::Overloaded("the request has lost its locks too often".into()))
+    }
+
+    /// Sends one batch to each of some partitions, in parallel.
+    pub fn send(
+        &mut self,
+        batches: impl IntoIterator<Item = (Route, Batch)>,
+        successor: Successor,
+        leader_wait: LeaderWait,
+    ) -> Vec<SendResult> {
+        let part_of = |(route, batch): (Route, Batch)| {
+            let kind = if batch.calls[0].is_query() { BatchKind::Read } else { BatchKind::Write };
+            Part { request: Request::new(kind, batch), route, successor }
+        };
+        let parts = Vec::from_iter(batches.into_iter().map(part_of));
+        let (started, is_wanted) = (Instant::now(), self.is_wanted);
+        let keeps_waiting = || match leader_wait {
+            LeaderWait::WhileWanted => is_wanted(),
+            LeaderWait::Regardless => true,
+            LeaderWait::Brief => started.elapsed() < SEARCH_MAX,
+        };
+        self.table.send_pipeline(&parts, self.connection, &keeps_waiting, |_, sent, _, _| sent)
+    }
+
+    /// Returns the ack in the reply to a step, and the reply to its piece.
+    pub fn ack_of(&self, sent: SendResult) -> Result<(Ack, Option<Frame>), Setback> {
+        let replies = replies_of(sent)?;
+        let ack = replies.first().and_then(Ack::of).ok_or_else(|| Setback::unexpected(&replies))?;
+        self.table.attempts.learn_epoch(ack.epoch);
+        Ok((ack, replies.into_iter().nth(1)))
+    }
+
+    /// Sends one step to a partition or, after its split, to a child.
+    pub fn step(&mut self, route: Route, batch: Batch) -> Result<(Ack, Option<Frame>), Setback> {
+        let sent = self.send([(route, batch)], Successor::Any, LeaderWait::Regardless).remove(0);
+        self.ack_of(sent)
+    }
+
+    /// Returns the stamps of keys in several partitions.
+    pub fn observe<'k>(
+        &mut self,
+        keys: impl Iterator<Item = (Route, &'k KeySet)>,
+        leader_wait: LeaderWait,
+    ) -> Result<Vec<Stamp>, Setback> {
+        let read = |keys| Batch { calls: vec![Stamp::request(keys)], ..Batch::default() };
+        let sent =
+            self.send(keys.map(|(route, keys)| (route, read(keys))), Successor::All, leader_wait);
+        let stamp_of = |replies: Vec<Frame>| {
+            replies.first().and_then(Stamp::of).ok_or_else(|| Setback::unexpected(&replies))
+        };
+        sent.into_iter().map(|sent| stamp_of(replies_of(sent)?)).collect()
+    }
+
+    /// Takes all locks for the commands of `request`, or none. `claims` are in the order of their
+    /// groups, and the first is that of the home.
+    pub fn lock(&mut self, claims: &[(Route, Claim)], request: &Batch) -> Result<Held, Setback> {
+        let lacks_leader = |(route, _): &(Route, _)| !self.table.of(route.group).has_live_leader();
+        if self.has_missed_leader || claims.iter().any(lacks_leader) {
+            let no_keys = &KeySet::default();
+            self.observe(
+                claims.iter().map(|(route, _)| (*route, no_keys)),
+                LeaderWait::WhileWanted,
+            )?;
+        }
+        let attempt =
+            self.table.attempts.next(self.table.node.front_state.owner, claims[0].0.group);
+        let mut held = Held { attempt, routes: Vec::new(), grants: Vec::new() };
+        let at_once = if self.if_locked == IfLocked::Fail { claims.len() } else { 1 };
+        for next in claims.chunks(at_once) {
+            if let Err(setback) = self.add_locks(&mut held, next, request) {
+                self.release(held, None);
+                return Err(setback);
+            }
+        }
+        Ok(held)
+    }
+
+    fn add_locks(
+        &mut self,
+        held: &mut Held,
+        claims: &[(Route, Claim)],
+        request: &Batch,
+    ) -> Result<(), Setback> {
+        let growing = request.all_calls().filter(|call| call.spec.has(flag::DENYOOM));
+        let added_bytes = growing.flat_map(|call| &call.args).map(|it| it.len() as u64).sum();
+        let (attempt, lease_ms) = (held.attempt, self.lease.as_millis() as u64);
+        let (if_locked, uses_values) =
+            (self.if_locked, request.calls.iter().any(Call::uses_values));
+        let locks = claims.iter().cloned().map(|(route, claim)| {
+            let lock = Step::Lock { attempt, claim, lease_ms, if_locked, added_bytes, uses_values };
+            (route, lock.to_batch_for(request))
+        });
+        let mut result = Ok(());
+        for ((route, _), sent) in
+            claims.iter().zip(self.send(locks, Successor::All, LeaderWait::Brief))
+        {
+            match self.ack_of(sent) {
+                Ok((ack, _)) if ack.verdict == Verdict::Granted => {
+                    held.routes.push(*route);
+                    held.grants.push(ack);
+                }
+                Ok(_) => result = result.and(Err(Setback::Outdated)),
+                // The lock is in doubt, but the transaction is not.
+                Err(Setback::Failed(ExecuteFailure::Indefinite(_))) => {
+                    held.routes.push(*route);
+                    result = Err(NO_LEADER.into());
+                }
+                Err(setback) => result = result.and(Err(setback)),
+            }
+        }
+        result
+    }
+
+    /// A lock that this fails to release becomes overdue.
+    pub fn release(&mut self, Held { attempt, routes, .. }: Held, decision: Option<Position>) {
+        let release = Step::Release { attempt, decision };
+        let releases = routes.into_iter().map(|route| (route, release.to_batch()));
+        self.send(releases, Successor::Any, LeaderWait::Brief);
+    }
+}
