@@ -12,7 +12,7 @@ use crate::plan::{
     add_tiers, add_transactions, add_wrong_clocks, draw, sweep,
 };
 use crate::tiers::{self, Limits};
-use crate::workloads::{Kind, Running};
+use crate::workloads::{Kind, Lists, Running};
 use crate::{balance, clocks, lock, members, probes, replicas, sites, splits};
 use squall_kvserver::config::ClusterConfig;
 use squall_kvserver::session::SessionLimits;
@@ -299,7 +299,8 @@ fn scenario(world: &World, nodes: u64, length: Duration, steps: &[Step], tuning:
     });
     let workload = (!evicts).then(|| Running::start(tuning.workload, &cluster));
     let has_lists = !evicts && steps.iter().any(|step| step.fault == Fault::StartTransactions);
-    let lists = has_lists.then(|| Running::start(Kind::Lists, &cluster));
+    let lists = has_lists.then(|| Arc::new(Lists::new(world, steps)));
+    let appenders = lists.clone().map(|lists| Running::start_lists(lists, &cluster));
     for step in steps {
         std::thread::sleep(step.at.saturating_sub(world.now()));
         inject(&cluster, step.fault);
@@ -322,14 +323,14 @@ fn scenario(world: &World, nodes: u64, length: Duration, steps: &[Step], tuning:
     }
     if failures.is_empty() {
         failures.extend(workload.and_then(|workload| workload.finish(&cluster).err()));
-        failures.extend(lists.and_then(|lists| lists.finish(&cluster).err()));
+        failures.extend(appenders.and_then(|running| running.finish(&cluster).err()));
         let expects_lasting =
             clocks::are_outvoted(&cluster) && cluster.has_lasting_key.load(Relaxed);
         probes::check_lifetimes(&cluster.traffic, expects_lasting);
     }
     if let Some(backups) = cluster.backups.as_ref().filter(|_| failures.is_empty()) {
         let clocks = if sets_clocks { Clocks::Faulty } else { Clocks::Right };
-        failures.extend(backups.finish(&cluster.checker, clocks));
+        failures.extend(backups.finish(&cluster.checker, clocks, lists));
     }
     if failures.is_empty() {
         failures.extend(tiers::require_release_of_spills(&cluster));

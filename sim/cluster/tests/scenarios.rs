@@ -216,6 +216,8 @@ scenarios! {
     switch_without_copies;
     total_power_loss;
     transactions;
+    torn_transactions;
+    archived_transactions;
     unreadable_values;
     wrong_minority;
     wrong_removal;

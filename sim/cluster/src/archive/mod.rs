@@ -4,6 +4,7 @@
 //! when the replicas' state after every entry is known.
 
 mod bucket;
+mod cuts;
 mod restores;
 
 use self::bucket::{LATENCY_MAX, MemoryBucket, Objects, Outage};
@@ -11,6 +12,7 @@ use self::restores::Restorer;
 use crate::checker::{Checker, unix_ms};
 use crate::lock;
 use crate::plan::ArchiveFault;
+use crate::workloads::Lists;
 use squall_api::partitions::GroupId;
 use squall_archive::envelope::Key;
 use squall_archive::{
@@ -144,7 +146,12 @@ impl Backups {
 
     /// Requires the archive to reach the present, and restores from all copies. Returns the
     /// violations. The cluster must have recovered.
-    pub fn finish(self: &Arc<Self>, checker: &Arc<Checker>, clocks: Clocks) -> Vec<String> {
+    pub fn finish(
+        self: &Arc<Self>,
+        checker: &Arc<Checker>,
+        clocks: Clocks,
+        lists: Option<Arc<Lists>>,
+    ) -> Vec<String> {
         let end_of = |group: &Arc<Checker>| {
             (group.partition().group, group.applied().into_values().max().unwrap_or(0))
         };
@@ -172,7 +179,7 @@ impl Backups {
         self.copy_bucket();
         let (copies, states) = (std::mem::take(&mut *lock(&self.copies)), checker.all_states());
         let (retention, had_two) = (self.schedule.retention, self.had_two_archivers.load(Relaxed));
-        let restorer = Restorer::new(&self.world, states, retention, clocks, had_two);
+        let restorer = Restorer::new(&self.world, states, retention, clocks, had_two, lists);
         for name in self.bucket.all_names().iter().filter_map(|name| LogName::parse(name)) {
             if let Err(violation) = restorer.check_complete(name.group, name.last, name.until_ms) {
                 return vec![format!("{name} is wrongly named: {violation}")];

@@ -1,8 +1,9 @@
 //! Restores from an archive with the code of `kvctl backup`, and compares each result with the
 //! state that a replica had after that entry.
 
-use super::Clocks;
+use super::{Clocks, cuts};
 use crate::checker::{State, checksum};
+use crate::workloads::Lists;
 use anyhow::{Context, Result, bail, ensure};
 use squall_api::partitions::GroupId;
 use squall_archive::{Archive, ArchiveError, Catalog, Lineage, Period, Point, Retention, Utc};
@@ -15,10 +16,13 @@ use std::collections::BTreeMap;
 use std::io::Read;
 use std::ops::RangeInclusive;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, thread};
 
 const DIR: &str = "/restore";
+/// For each copy of an archive with transactions.
+const UNEVEN_CUTS: usize = 4;
 
 pub struct Restorer {
     world: World,
@@ -28,6 +32,7 @@ pub struct Restorer {
     retention: Retention,
     clocks: Clocks,
     had_two_archivers: bool,
+    lists: Option<Arc<Lists>>,
 }
 
 impl Restorer {
@@ -37,9 +42,10 @@ impl Restorer {
         retention: Retention,
         clocks: Clocks,
         had_two_archivers: bool,
+        lists: Option<Arc<Lists>>,
     ) -> Self {
         let (world, random) = (world.clone(), world.random("restores"));
-        Self { world, random, states, retention, clocks, had_two_archivers }
+        Self { world, random, states, retention, clocks, had_two_archivers, lists }
     }
 
     /// Checks the successive contents of one archive, and returns the first violation.
@@ -81,6 +87,9 @@ impl Restorer {
         for point in points {
             let restored = self.check_restore(job(), &lineage, point);
             restored.with_context(|| format!("a restore of {point}"))?;
+        }
+        for _ in 0..UNEVEN_CUTS {
+            self.check_uneven_stops(job(), &lineage)?;
         }
         Ok(Some(lineage))
     }
@@ -159,6 +168,9 @@ impl Restorer {
             Err(error) if is_outside(&error) && self.is_ambiguous(point) => return Ok(()),
             restored => restored?,
         };
+        if let Some(lists) = self.lists.as_ref().filter(|_| !self.is_ambiguous(point)) {
+            cuts::check(&parts, lists)?;
+        }
         for (group, part) in groups.iter().copied().zip(parts) {
             let must_be_sealed = group.is_root() && groups.len() > 1;
             ensure!(
@@ -168,6 +180,34 @@ impl Restorer {
             self.check_part(group, &part.file, point).with_context(|| format!("group {group}"))?;
         }
         Ok(())
+    }
+
+    /// Stops one partition at any entry, and has the others follow as far as they must.
+    fn check_uneven_stops(&mut self, job: Job, lineage: &Lineage) -> Result<()> {
+        let groups = lineage.groups_at(u64::MAX);
+        let Some(lists) = self.lists.as_ref().filter(|_| groups.len() > 1) else { return Ok(()) };
+        let early = *self.random.choice(&groups[1..]);
+        let has_end = |it: &GroupId| lineage.catalog(*it)?.locate(Point::Latest).ok();
+        let Some(Period { entries, .. }) =
+            has_end(&early).filter(|_| groups.iter().all(|it| has_end(it).is_some()))
+        else {
+            return Ok(());
+        };
+        let index = entries.start() + 1 + self.random.below(entries.end() - entries.start() + 1);
+        let before = Point::Before { index, request: None };
+        let stops =
+            groups.iter().map(|it| (*it, if *it == early { before } else { Point::Latest }));
+        let parts = match StoreReplayer.restore_groups(job, lineage, &Vec::from_iter(stops)) {
+            // The archive of another partition begins later.
+            Err(error) if is_outside(&error) => return Ok(()),
+            restored => restored?,
+        };
+        // The record of a split may reach the archive after its seal.
+        if parts.iter().skip(1).all(|part| !part.has_split) {
+            cuts::check(&parts, lists)
+                .with_context(|| format!("a restore before {early}:{index}"))?;
+        }
+        Ok(parts.iter().try_for_each(|part| fs::remove_file(&part.file))?)
     }
 
     fn is_ambiguous(&self, point: Point) -> bool {

@@ -17,6 +17,8 @@ mod sleepers;
 mod streams;
 mod users;
 
+pub(crate) use self::lists::Lists;
+
 use self::client::Client;
 use crate::clients::is_idle_time;
 use crate::cluster::Cluster;
@@ -91,12 +93,10 @@ pub(crate) enum Kind {
     Messages,
     Caches,
     IdsAndUsers,
-    /// Runs beside one of the others, if the plan has the step for it.
-    Lists,
 }
 
 impl Kind {
-    /// Any six consecutive seeds have all kinds but `Lists`.
+    /// Any six consecutive seeds have all kinds.
     pub(crate) fn of(seed: u64) -> Self {
         [Self::Messages, Self::Queues, Self::Locks, Self::Streams, Self::Caches, Self::IdsAndUsers]
             [(seed % 6) as usize]
@@ -118,8 +118,16 @@ impl Running {
             Kind::Messages => Arc::new(messages::Messages::default()),
             Kind::Caches => Arc::new(caches::Caches::default()),
             Kind::IdsAndUsers => Arc::new(Both(ids::Ids::default(), users::Users)),
-            Kind::Lists => Arc::new(lists::Lists::new(&cluster.world)),
         };
+        let sleepers = (kind == Kind::Queues).then(|| sleepers::Sleepers::start(cluster));
+        Self { sleepers, ..Self::of(workload, cluster) }
+    }
+
+    pub(crate) fn start_lists(lists: Arc<Lists>, cluster: &Arc<Cluster>) -> Self {
+        Self::of(lists, cluster)
+    }
+
+    fn of(workload: Arc<dyn Workload>, cluster: &Arc<Cluster>) -> Self {
         let hosts = cluster.clients.iter().cycle().take(workload.clients());
         let clients = hosts.enumerate().map(|(number, host)| {
             let (workload, cluster) = (Arc::clone(&workload), Arc::clone(cluster));
@@ -129,8 +137,7 @@ impl Running {
                 }
             })
         });
-        let sleepers = (kind == Kind::Queues).then(|| sleepers::Sleepers::start(cluster));
-        Self { clients: clients.collect(), workload, sleepers }
+        Self { clients: clients.collect(), workload, sleepers: None }
     }
 
     /// Waits for the clients and checks the final state. `Traffic::stop` must be set.
