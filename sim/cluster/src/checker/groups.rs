@@ -3,7 +3,7 @@
 use super::{Checker, Member, Seen};
 use squall_api::partitions::{GroupId, Partition, Split};
 use squall_kvserver_core::command::Call;
-use squall_kvserver_core::state_machine::Entry as Request;
+use squall_kvserver_core::state_machine::{Entry as Request, SnapshotSummary};
 use squall_raft::core::Membership;
 use squall_raft::core::types::{Entry, EntryKind, Index, NodeId};
 use std::collections::BTreeMap;
@@ -35,6 +35,7 @@ impl Seen {
     /// Creates the children's checkers. For them the seal is the entry of their first members.
     pub(super) fn seal(&mut self, entry: &Entry, split: &Split, members: &Membership) {
         let Entry { index, term, .. } = *entry;
+        self.pending_seal = Some(index);
         let inherit = |(id, member): (&NodeId, &Member)| {
             (*id, Member { is_damaged: member.is_damaged, ..Member::default() })
         };
@@ -52,6 +53,16 @@ impl Seen {
                 ..Seen::default()
             };
             self.children.push(Arc::new(Checker { seen: Mutex::new(seen), ..Checker::default() }));
+        }
+    }
+
+    /// Drops the children if `state`, which follows the pending seal, has not split.
+    pub(super) fn settle_seal(&mut self, mut state: &[u8]) {
+        let (_, placement) =
+            SnapshotSummary::read_with_placement(&mut state).expect("a state machine wrote it");
+        self.pending_seal = None;
+        if !placement.is_sealed() {
+            self.children.clear();
         }
     }
 }

@@ -41,6 +41,8 @@ struct Seen {
     birth: Option<Birth>,
     /// Empty until the seal is applied.
     children: Vec<Arc<Checker>>,
+    /// The index of a seal whose result no node has shown yet. Locks can stop it.
+    pending_seal: Option<Index>,
     /// The applied commands, up to the seal.
     commands: Vec<Entry>,
     is_cut: bool,
@@ -765,11 +767,18 @@ impl Observer for Checker {
     fn wants_state(&self, node: NodeId, index: Index) -> bool {
         let seen = self.seen();
         let is_new = seen.all_states.as_ref().is_some_and(|states| !states.contains_key(&index));
-        index > 0 && (is_new || seen.is_compared(index)) && !seen.diverged.contains(&node)
+        let is_wanted = index > 0 && (is_new || seen.is_compared(index));
+        (is_wanted && !seen.diverged.contains(&node)) || seen.pending_seal == Some(index)
     }
 
     /// Replicas are equal at the same index, byte for byte.
     fn state(&self, node: NodeId, index: Index, content: &[u8]) {
+        if self.seen().pending_seal == Some(index) {
+            self.seen().settle_seal(content);
+            if !self.wants_state(node, index) {
+                return;
+            }
+        }
         if self.seen().all_states.is_some() {
             let summary = SnapshotSummary::read(&mut &*content).expect("a state machine wrote it");
             let (log_time_ms, applied_ms) = (summary.log_time_ms, unix_ms());

@@ -87,10 +87,12 @@ impl Checker {
 
     fn replay_until_seal(&self, options: MachineOptions) -> Result<KvStateMachine> {
         let (mut machine, commands) = (self.first_state(options)?, self.seen().commands.clone());
+        // Locks have stopped any earlier seal.
+        let seal_index = commands.last().map(|entry| entry.index);
         for entry in commands {
             let position = LogPosition { index: entry.index, term: entry.term };
             for request in Request::decode_all(&entry.data)? {
-                if request.batch().calls.iter().any(is_seal) {
+                if Some(entry.index) == seal_index && request.batch().calls.iter().any(is_seal) {
                     // Like any entry, the seal first raises the level and removes expired keys.
                     let Proposal { level, now_ms, .. } = request.proposal;
                     let tick = Proposal { level, ..Proposal::tick(now_ms) };
