@@ -52,8 +52,8 @@ fn join<'a>(pieces: impl Iterator<Item = &'a Batch>) -> Vec<Listed<'a>> {
     for piece in pieces {
         let mut counts = BTreeMap::new();
         for (database, call) in writes_of(piece) {
-            let (name, mut at) = (call.spec.name, all.len());
-            if call.spec.has(flag::SEPARABLE) || call.merge().is_some() {
+            let (name, mut at) = (call.origin().name, all.len());
+            if call.spec.has(flag::SEPARABLE) || call.merge().is_some() || name != call.spec.name {
                 let count = counts.entry((database, name)).or_insert(0);
                 *count += 1;
                 at = *positions.entry((database, name, *count)).or_insert(at);

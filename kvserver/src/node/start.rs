@@ -208,7 +208,12 @@ impl<'a> Startup<'a> {
         let table = &partitions.table;
         let shared = &table.root().shared;
         let starts_split = file.server.partitions > 1;
-        let dispatcher = Dispatcher { table: table.clone(), starts_split };
+        let dispatcher = Dispatcher {
+            table: table.clone(),
+            starts_split,
+            hash_key: settings.cluster_id,
+            limits: settings.limits(),
+        };
         let spans = SpanQueue::new(settings).map(Arc::new);
         let started = Instant::now();
         let directory =

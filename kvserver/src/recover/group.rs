@@ -387,7 +387,7 @@ fn describe(batch: &Batch) -> String {
     let mut calls =
         batch.all_calls().filter(|call| !call.spec.has(flag::TRANSACTION | flag::ACROSS));
     let show = |call: &Call| {
-        let mut text = call.spec.name.to_uppercase();
+        let mut text = call.origin().name.to_uppercase();
         if let Some(key) = call.keys().next() {
             let _ = write!(text, " {}", key[..key.len().min(SHOWN_KEY_BYTES_MAX)].escape_ascii());
         }

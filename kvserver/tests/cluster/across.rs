@@ -29,6 +29,11 @@ fn replies_equal_those_of_a_whole_database() {
         "MULTI;GET a;LRANGE d 0 -1;MGET b a;DBSIZE;RANGE - + LIMIT 2;KEYS b;EXEC",
         "MULTI;SET a 1 PX 9000;SET b 1 PX 9000;PTTL a;PTTL b;RENAME a {a}2;BLPOP c 0;EXEC",
         "MULTI;SET c 1;FLUSHDB;SET b 2;DBSIZE;EXEC;KEYS *;FLUSHDB;DBSIZE",
+        "MSETNX a ohm b hm;MSETNX c 1 b 1;LCS a b;BITOP XOR c a b;STRLEN c;RENAMENX a b",
+        "PEXPIREAT a 4102444800000;RENAME a b;PEXPIRETIME b;EXISTS a;RENAME a b;COPY b a",
+        "RPUSH d 1 2 3;LMOVE d a LEFT LEFT;DEL a;RPOPLPUSH d a;LMPOP 2 none a LEFT",
+        "MSET w1 9 w2 8;SORT d BY w* GET w* GET #;SORT d BY w* STORE a;LRANGE a 0 -1",
+        "MULTI;FLUSHDB;SADD a 1 2;SMOVE a b 1;SUNIONSTORE c a b;RENAME c d;SDIFF d a;EXEC",
     ] {
         assert_eq!(divided.run(lines), whole.run(lines), "{lines}");
     }
@@ -38,6 +43,65 @@ fn replies_equal_those_of_a_whole_database() {
     assert_eq!(exec(divided, "FLUSHALL;SET x 1;DBSIZE;SELECT 0;DBSIZE"), "[OK OK 1 OK 0]");
     assert!(cluster.metric(2, "squall_cross_partition_writes_total") > Some(5.0));
     cluster.kvctl_ok(&["check"]);
+}
+
+#[test]
+fn later_commands_see_the_random_choices_of_earlier_ones() {
+    let cluster = start();
+    let redis = &mut cluster.redis(2);
+    for _ in 0..10 {
+        exec(redis, "SADD a 1 2 3 4 5 6 7 8;SRANDMEMBER a;SPOP a 4;COPY a b REPLACE");
+        assert_eq!(redis.run("SINTERCARD 2 a b"), "4");
+    }
+}
+
+#[test]
+fn watched_keys_guard_other_partitions() {
+    let cluster = start();
+    let (redis, other) = (&mut cluster.redis(1), &mut cluster.redis(2));
+    assert_eq!(redis.run("MSET a 1 b 1;WATCH a b"), "OK, OK");
+    assert_eq!(exec(redis, "INCR c;INCR d"), "[1 1]");
+    for (change, lines) in [("INCR a", "INCR c;INCR d"), ("DEL b", "GET c"), ("SET b 1", "INCR a")]
+    {
+        redis.run("WATCH a b");
+        other.run(change);
+        assert_eq!(exec(redis, lines), "nil", "{change}");
+    }
+    assert_eq!(redis.run("MGET a c d"), "[2 1 1]");
+}
+
+#[test]
+fn values_travel_with_their_events_and_up_to_a_limit() {
+    let cluster = Cluster::start(&["partitions=4", "key_bytes_max=1024", "value_bytes_max=524288"]);
+    let (redis, subscriber) = (&mut cluster.redis(1), &mut cluster.redis(2));
+    redis.run("CONFIG SET notify-keyspace-events KA");
+    subscriber.run("SUBSCRIBE __keyspace@0__:b");
+    assert_eq!(
+        redis.run("SET a 1;RENAME a b;MOVE b 1;SELECT 1;GET b;SELECT 0"),
+        "OK, OK, 1, OK, 1, OK"
+    );
+    for event in ["rename_to", "move_from"] {
+        assert_eq!(subscriber.next(), format!("[message __keyspace@0__:b {event}]"));
+    }
+    for _ in 0..20 {
+        redis.call(&["RPUSH", "a", &"x".repeat(100_000), "y"]);
+    }
+    assert!(redis.run("RENAME a b").contains("would copy more than"));
+    assert_eq!(redis.run("RPOPLPUSH a b;LLEN a;LLEN b"), "y, 39, 1");
+}
+
+#[test]
+fn limits_on_memory_never_refuse_half_of_a_move() {
+    let cluster = start();
+    let redis = &mut cluster.redis(1);
+    redis.run("CONFIG SET maxmemory 2mb;RPUSH a x;SETRANGE c 500000 x");
+    let copies = String::from_iter((0..30).map(|number| format!("COPY c {{b}}{number};")));
+    for growth in ["SETRANGE {b}0 9000000 x;", &copies] {
+        let reply = exec(redis, &format!("{growth}RPOPLPUSH a b"));
+        assert!(reply.starts_with("OOM"), "{reply}");
+        assert_eq!(redis.run("LLEN a;DBSIZE"), "1, 2");
+    }
+    assert_eq!(exec(redis, "SETRANGE {b}0 3000000 x;RPOPLPUSH a b"), "[3000001 x]");
 }
 
 #[test]

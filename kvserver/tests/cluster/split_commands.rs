@@ -9,6 +9,7 @@ use squall_client::KvClient;
 use squall_client::execute::{Origin, Request, by_names, decode_response};
 use squall_rpc::{Client, ClientConfig, LocalIdentity};
 
+use crate::across::exec;
 use crate::harness::{Cluster, Redis, Reply, TIMEOUT, eventually};
 
 const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
@@ -31,26 +32,10 @@ fn fill(redis: &mut Redis, prefix: &str, count: usize, value: &str) -> Vec<Reply
 fn commands_that_cannot_be_divided_are_refused_and_nothing_runs() {
     let cluster = start();
     let redis = &mut cluster.redis(2);
-    assert_eq!(
-        redis.run("MSETNX a 1 b 1"),
-        CROSS_SLOT,
-        "also as the first command of a new cluster"
-    );
-    assert_eq!(
-        redis.run("SET a 1;INCR b;INCR a;RENAME a b;GET a;MSET {a}1 x {a}2 y;MGET {a}1 {a}2"),
-        format!("OK, 1, 2, {CROSS_SLOT}, 2, OK, [x y]")
-    );
-    assert_eq!(
-        redis.run("MULTI;INCR a;RENAME b f;EXEC;GET a"),
-        format!("OK, QUEUED, QUEUED, {CROSS_SLOT}, 2")
-    );
-    assert_eq!(redis.run("MULTI;GET a;LCS a b;EXEC"), format!("OK, QUEUED, QUEUED, {CROSS_SLOT}"));
-    assert_eq!(
-        redis.run("WATCH a;MULTI;INCR b;EXEC;WATCH a b"),
-        format!("OK, OK, QUEUED, {CROSS_SLOT}, {CROSS_SLOT}")
-    );
-    assert_eq!(redis.run("BLPOP c d 0;SORT c BY w*"), format!("{CROSS_SLOT}, {CROSS_SLOT}"));
-    assert_eq!(redis.run("MOVE a 1;COPY a a DB 1;SWAPDB 0 1"), [CROSS_DATABASE; 3].join(", "));
+    assert_eq!(redis.run("BLPOP c d 0"), CROSS_SLOT, "also as the first command of a new cluster");
+    assert_eq!(redis.run("MSET a 2 b 1;SWAPDB 0 1"), format!("OK, {CROSS_DATABASE}"));
+    assert_eq!(exec(redis, "INCR a;EVAL return(1) 1 b"), CROSS_SLOT);
+    assert_eq!(redis.run("SORT c STORE store ALPHA"), CROSS_SLOT);
 
     let hidden = "redis.call('incr', KEYS[1]); redis.pcall('incr', 'b'); return 'done'";
     assert_eq!(eval(redis, hidden, &["a"]), CROSS_SLOT);

@@ -9,7 +9,9 @@
 //! and a backup's directory. `level-6-layout.tar.gz` has state format 9: two nodes with one replica
 //! of each partition, after a move. `level-7.tar.gz` has state format 10, with
 //! deliveries to a frozen node. `level-7-journal.tar.gz` has log format 3: one node that was killed
-//! while its partitions used the journal. `release.rs` opens what a whole release has written.
+//! while its partitions used the journal. `level-7-transactions.tar.gz` has state format 11: one
+//! node that was killed with locks and outboxes. `release.rs` opens what a whole release has
+//! written.
 
 mod release;
 
@@ -239,4 +241,18 @@ fn journal_completes_the_logs_of_the_partitions() {
     assert!(crate::journal::needs_journal(&cluster, 1));
     cluster.start_all();
     assert_eq!(cluster.redis(1).run("GET a;GET b;GET c"), "50, 50, 50");
+}
+
+/// Each client has incremented two counters, and copied one to a third partition.
+#[test]
+fn transactions_in_progress_end_whole_and_repeat_their_random_choices() {
+    let mut cluster = Cluster::prepare_to_grow(1, 1, &[CLUSTER_ID]);
+    unpack(&cluster, "7-transactions", "data");
+    cluster.start_all();
+    let mut redis = cluster.redis(1);
+    for tag in ["a", "b", "c"] {
+        let keys = String::from_iter((0..16).map(|client| format!(" {{{tag}}}{client}")));
+        assert_eq!(redis.run(&format!("MGET{keys}")), "[6 5 6 6 5 5 6 6 5 6 6 5 5 5 5 5]");
+    }
+    assert_eq!(redis.run("SORT a;SORT b;EXPIRETIME b"), "[2 5 7 8], [2 5 7 8], 4102444800");
 }

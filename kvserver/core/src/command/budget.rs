@@ -56,6 +56,8 @@ pub(crate) struct Budget {
     limit_bytes: Option<u64>,
     /// The size of the store from which this entry may add nothing. Present with `limit_bytes`.
     ceiling_bytes: Option<u64>,
+    /// See [`Budget::admit_all_writes`].
+    admits_all_writes: bool,
 }
 
 impl Budget {
@@ -83,12 +85,22 @@ impl Budget {
             logged_bytes: store.changes.bytes(),
             limit_bytes,
             ceiling_bytes,
+            admits_all_writes: false,
         })
     }
 
     /// Returns the budget of scripts that run as a read, and so store nothing.
     pub fn for_reads(store: &Store) -> Option<Self> {
         Self::new(store, None, || 0)
+    }
+
+    /// For the piece of a [drafted](Call::drafted) transaction, whose size is known and admitted.
+    pub fn admit_all_writes(&mut self) {
+        (self.limit_bytes, self.ceiling_bytes, self.admits_all_writes) = (None, None, true);
+    }
+
+    pub fn written_bytes(&self) -> u64 {
+        self.written_bytes
     }
 
     /// Returns the size of the changes that `written_bytes` lacks: those of the current command.
@@ -168,7 +180,7 @@ impl Writer<'_> {
         let largest_value = self.value_bytes_max.saturating_mul(STORED_PER_ARGUMENT_BYTE);
         let bytes_max = largest_value.max(REPEATED_BYTES_MAX as u64);
         let bytes = budget.written_bytes + budget.uncounted_bytes(self.store);
-        ensure!(bytes <= bytes_max, WRITES_TOO_LARGE);
+        ensure!(bytes <= bytes_max || budget.admits_all_writes, WRITES_TOO_LARGE);
         Ok(())
     }
 

@@ -118,8 +118,9 @@ pub struct Writer<'a> {
     // Limits; see `budget.rs` and `quota.rs`.
     /// The leader found the store beyond its memory limit.
     pub(crate) is_full: bool,
-    /// The calls belong to a transaction across partitions that has committed, so they must run.
-    pub(crate) is_piece: bool,
+    /// Present while the piece of a transaction across partitions runs, which nothing may refuse.
+    /// It has the seed of each write.
+    pub(crate) piece_seeds: Option<Random>,
     /// `None` below [`SAFEGUARDS`](squall_api::features::SAFEGUARDS).
     pub(crate) budget: Option<Budget>,
     /// `None`: the commands of scripts need no check, and memory has no limit by user.
@@ -158,7 +159,7 @@ impl<'a> Writer<'a> {
             blocking: Blocking::Never,
             receipt: None,
             is_full: false,
-            is_piece: false,
+            piece_seeds: None,
             budget: None,
             client: None,
             tracks_reads: false,
@@ -251,7 +252,7 @@ impl<'a> Writer<'a> {
     #[inline]
     pub(crate) fn check_writable(&self, call: &Call) -> Parsed<()> {
         let is_refused = self.store.settings.is_read_only() && call.spec.has(flag::WRITE);
-        if is_refused && !self.is_piece { Err(READ_ONLY) } else { Ok(()) }
+        if is_refused && self.piece_seeds.is_none() { Err(READ_ONLY) } else { Ok(()) }
     }
 
     /// Refuses a string that would become too long.

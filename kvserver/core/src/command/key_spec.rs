@@ -44,6 +44,13 @@ impl KeySpec {
         };
         (span.start..span.end.min(args.len())).step_by(step)
     }
+
+    /// Whether the keyword that it finds may be an option's value, as in `SORT a STORE store ASC`.
+    pub(crate) fn is_ambiguous(&self, args: &[Bytes]) -> bool {
+        let takes_value = |word| ["BY", "GET", "STORE", "STOREDIST"].iter().any(|it| is(word, it));
+        matches!(self.search, Search::After(_))
+            && self.positions(args).any(|at| at >= self.start + 2 && takes_value(&args[at - 2]))
+    }
 }
 
 const NO_KEYS: Range<usize> = 0..0;

@@ -66,7 +66,9 @@ mod unlogged;
 mod users;
 mod values;
 
-pub use across::{Confirmation, Demand, Finding, Stamp};
+pub use across::{
+    Composite, Confirmation, Demand, DraftRequest, Finding, Located, Replacement, Setup, Stamp,
+};
 pub use batch::{Batch, Caller, Owner, Waiting};
 pub(crate) use blocking::{Blocking, Wait};
 pub use call::Call;

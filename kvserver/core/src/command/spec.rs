@@ -164,7 +164,7 @@ mod tests {
         (4, (312, 861940160)),
         (5, (28, 56820433)),
         (6, (112, 3661279400)),
-        (7, (2, 2021213113)),
+        (7, (11, 3275780313)),
     ];
 
     #[test]
@@ -209,6 +209,10 @@ mod tests {
             Step,
             WritingStep,
             GrowingStep,
+            Draft,
+            Fetch,
+            Place,
+            Drafted,
         ] {
             assert_eq!(command.spec().name, format!("{command:?}").to_lowercase());
         }

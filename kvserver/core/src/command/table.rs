@@ -1406,6 +1406,10 @@ pub enum Internal {
     Step,
     WritingStep,
     GrowingStep,
+    Draft,
+    Fetch,
+    Place,
+    Drafted,
 }
 
 impl Internal {
@@ -1437,4 +1441,8 @@ pub(super) static INTERNAL: &[Spec] = table! {
     554 @7 "writingstep" 2 "server" [ACROSS WRITE] [] write(across::misplaced_step) => "" "";
     555 @7 "growingstep" 2 "server" [ACROSS WRITE DENYOOM] [] write(across::misplaced_step)
         => "" "";
+    556 @7 "draft" 2 "server" [ACROSS AT_LEADER] [] read(across::without_effect) => "" "";
+    557 @7 "fetch" -2 "server" [READONLY] [one(1, GET)] read(across::fetch) => "" "";
+    558 @7 "place" -3 "server" [WRITE] [one(1, PUT)] write(across::place) => "" "";
+    559 @7 "drafted" -1 "server" [ACROSS FAST] [] read(across::without_effect) => "" "";
 };

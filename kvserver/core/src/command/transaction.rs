@@ -13,8 +13,8 @@
 use squall_raft_core::bugs::{Bug, planted};
 
 use super::prelude::*;
-use super::{Call, Spec, flag};
-use crate::store::{DATABASES, Database};
+use super::{Call, Random, Spec, flag};
+use crate::store::{DATABASES, Database, Store};
 
 /// The version of a key that does not exist.
 const ABSENT: u64 = 0;
@@ -145,11 +145,37 @@ fn parse_guards(args: &[Bytes]) -> Parsed<Vec<(&Bytes, u64)>> {
 /// A transaction without inner calls, which only tests its guards.
 pub(super) fn guards(args: &[Bytes]) -> Parsed<impl Update> {
     let guards = parse_guards(args)?;
-    Ok(move |db: &mut Writer| Ok(if all_hold(db, &guards) { Frame::EMPTY } else { Frame::Nil }))
+    Ok(move |db: &mut Writer| {
+        Ok(if all_hold(db.read(), &guards) { Frame::EMPTY } else { Frame::Nil })
+    })
 }
 
-fn all_hold(db: &Writer, guards: &[(&Bytes, u64)]) -> bool {
-    let mut database = db.store.selected();
+impl Call {
+    /// Reverses [`guarded`]. Other calls have no guards.
+    pub fn guards(&self, mut database: u8) -> Vec<Guard> {
+        let pairs = self.has_guards().then(|| parse_guards(&self.args).ok()).flatten();
+        let (mut guards, mut revision) = (Vec::new(), u64::MAX);
+        for (key, version) in paced(pairs.unwrap_or_default()) {
+            match Marker::decode(key) {
+                Some(Marker::InDatabase(index)) => database = (index as usize % DATABASES) as u8,
+                Some(Marker::AbsentSince(since)) => revision = since,
+                None => guards.push(Guard { database, key: key.clone(), version, revision }),
+            }
+        }
+        guards
+    }
+
+    /// Returns the reply of a transaction without commands, which needs no writer.
+    pub(crate) fn test_guards(&self, store: &Store, database: u8, now_ms: u64) -> Frame {
+        let (database, protocol) = (store.database(database.into()), Protocol::Resp2);
+        let db = Reader { store, database, now_ms, protocol, random: Random(0) };
+        let holds = parse_guards(&self.args).is_ok_and(|guards| all_hold(db, &guards));
+        if holds { Frame::EMPTY } else { Frame::Nil }
+    }
+}
+
+fn all_hold(db: Reader, guards: &[(&Bytes, u64)]) -> bool {
+    let mut database = db.database;
     // Without a marker, a key only has to be absent now.
     let mut absent_since = u64::MAX;
     for &(key, version) in paced(guards) {
@@ -181,7 +207,7 @@ fn may_have_existed(database: &Database, key: &[u8], since: u64) -> bool {
 
 /// Runs a transaction that has inner calls.
 pub(super) fn run(db: &mut Writer, call: &Call) -> Outcome {
-    if !all_hold(db, &parse_guards(&call.args)?) {
+    if !all_hold(db.read(), &parse_guards(&call.args)?) {
         return Ok(Frame::Nil);
     }
     // A refusal halfway would tear the transaction, so its own size counts in advance.
@@ -210,6 +236,9 @@ fn run_inner(db: &mut Writer, call: &Call) -> Outcome {
     // A command can add far more than its arguments, so the earlier ones may have used the quota.
     if may_grow(call) {
         db.check_overdraft(0)?;
+    }
+    if let Some(seeds) = db.piece_seeds.as_mut().filter(|_| call.spec.has(flag::WRITE)) {
+        db.random = seeds.split();
     }
     Ok(db.run_counted(call))
 }

@@ -20,7 +20,7 @@ impl From<Unreadable> for Frame {
 
 impl Call {
     /// Returns those of its own keys whose values it may use. For a script, that is a guess.
-    fn value_keys(&self) -> impl Iterator<Item = &[u8]> {
+    pub(super) fn value_keys(&self) -> impl Iterator<Item = &[u8]> {
         let reads = |option: &Bytes| READING_OPTIONS.iter().any(|word| is(option, word));
         let is_blind = self.spec.has(flag::NO_VALUES)
             || (self.spec.has(flag::GET_OPTION) && !self.args.iter().skip(3).any(reads));

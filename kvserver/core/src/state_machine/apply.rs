@@ -13,6 +13,7 @@ use squall_api::features::{self, LEVEL_FIRST};
 use squall_raft_core::bugs::{Bug, planted};
 use squall_raft_core::types::{Index, Term};
 
+use super::drafts::Drafts;
 use super::entry::NOW_MS_MAX;
 use super::sessions::{NOT_KEPT, PROGRESS_NOT_KEPT, Sessions, is_always_kept};
 use super::waiters::{RequestId, Waited, Waiters, checked_user, denial};
@@ -124,6 +125,7 @@ impl KvStateMachine {
             proposal,
             sessions: &mut self.sessions,
             waiters: &mut self.waiters,
+            drafts: &mut self.drafts,
             position,
             step,
             admitted_bytes: entry.admission().bytes_max,
@@ -169,6 +171,7 @@ pub(super) struct Execution<'a> {
     pub proposal: &'a Proposal<&'a Batch>,
     pub sessions: &'a mut Sessions,
     pub waiters: &'a mut Waiters,
+    pub drafts: &'a mut Drafts,
     pub position: LogPosition,
     /// The step with which the batch begins, until it runs.
     step: Option<Step>,

@@ -14,7 +14,7 @@
 //! | `query.rs`, `prefetch.rs` | Runs reads outside the log; loads records into the caches early. |
 //! | `outcome.rs`, `observer.rs` | What a batch returns to its client; what the node receives. |
 //! | `sessions/`, `waiters/` | Retried requests; blocked clients. |
-//! | `steps.rs` | Applies the steps of transactions across partitions. |
+//! | `steps.rs`, `drafts.rs` | Applies transactions across partitions; tries their writes. |
 //! | `split.rs` | Passes the state to the children of a split. |
 //! | `tier.rs` | Keeps cold values on disk. |
 //! | `keys.rs` | Lets a tool compare single keys. |
@@ -22,6 +22,7 @@
 
 mod apply;
 mod checksum;
+mod drafts;
 mod entry;
 mod keys;
 mod observer;
@@ -45,6 +46,7 @@ use squall_api::features::LEVEL_FIRST;
 use squall_api::limits::SessionLimits;
 use squall_script::Engine;
 
+use self::drafts::Drafts;
 use self::sessions::Sessions;
 use self::waiters::Waiters;
 use crate::store::Store;
@@ -105,6 +107,7 @@ pub struct KvStateMachine {
     trace: Option<NonZeroU64>,
     /// Not replicated: a used interpreter gives the same results as a new one.
     engine: Engine,
+    drafts: Drafts,
     /// The output of a seal, until the node takes it.
     split_result: Option<Box<SplitResult>>,
 }
@@ -121,6 +124,7 @@ impl KvStateMachine {
             level: LEVEL_FIRST,
             trace: None,
             engine: Engine::default(),
+            drafts: Drafts::default(),
             split_result: None,
         }
     }

@@ -10,6 +10,7 @@ use squall_api::partitions::{Layout, Partition, PartitionMap, SealPoint, Split, 
 use squall_raft_core::bugs::{Bug, planted};
 use squall_script::Engine;
 
+use super::drafts::Drafts;
 use super::sessions::Sessions;
 use super::{KvStateMachine, LogPosition};
 use crate::command::{Seal, acl, encode_layout};
@@ -99,6 +100,7 @@ impl KvStateMachine {
             sessions: self.sessions.clone(),
             trace: None,
             engine: Engine::default(),
+            drafts: Drafts::default(),
             split_result: None,
             ..*self
         };

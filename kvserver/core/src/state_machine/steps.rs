@@ -5,7 +5,7 @@ use super::{
     ApplyError, BatchOutcome, Entry, KvStateMachine, LeaderMemory, LogPosition, Proposal, Stop,
 };
 use crate::command::prelude::*;
-use crate::command::{Batch, Call, REDIS_STRING_BYTES_MAX, flag};
+use crate::command::{Batch, Call, REDIS_STRING_BYTES_MAX, Random, flag};
 use crate::cross::{AttemptId, Encoded, Outbox, Participant, Position, Runner, Step, Verdict};
 
 /// The home's Finish leaves its reply under this number, in a session that the attempt names.
@@ -31,10 +31,12 @@ impl Execution<'_> {
         if ack.verdict == Verdict::Busy {
             return BatchOutcome::stopped(Vec::new(), Stop::Locked);
         }
+        // Before the piece, which would otherwise copy the values that its draft shares.
+        self.drafts.follow(self.db.store.locks());
         let mut replies = vec![ack.encode().into()];
         if let Some(((attempt, time_ms), piece)) = piece {
             replies.push(match ack.verdict {
-                Verdict::Run => self.run_piece(piece, time_ms),
+                Verdict::Run => self.run_piece(piece, attempt, time_ms),
                 _ => self.kept_reply(attempt).unwrap_or(Frame::Nil),
             });
             if is_from_home && ack.verdict == Verdict::Run {
@@ -54,17 +56,23 @@ impl Execution<'_> {
         }
         match self.db.quota_error() {
             Some(error) => Err(self.db.report_quota_error(error)),
-            None => self.db.check_overdraft(added_bytes as usize),
+            None => self.db.check_reserve(added_bytes as usize),
         }
     }
 
     /// Its keys have not expired since the lock, so it can run before the partition's log time.
-    fn run_piece(&mut self, piece: &Call, time_ms: u64) -> Frame {
+    fn run_piece(&mut self, piece: &Call, attempt: AttemptId, time_ms: u64) -> Frame {
         let db = &mut self.db;
         let own_ms = db.now_ms;
-        (db.now_ms, db.client, db.is_piece) = (time_ms.min(own_ms), None, true);
+        (db.now_ms, db.client) = (time_ms.min(own_ms), None);
+        db.piece_seeds = Some(Random::of_piece(attempt));
+        if let Some(budget) = &mut db.budget
+            && piece.drafted_names().is_some()
+        {
+            budget.admit_all_writes();
+        }
         let reply = db.run_counted(piece);
-        (db.now_ms, db.is_piece) = (own_ms, false);
+        (db.now_ms, db.piece_seeds) = (own_ms, None);
         reply
     }
 

@@ -28,6 +28,7 @@ mod counter;
 mod database;
 mod database_stats;
 mod deadlines;
+mod draft;
 mod error;
 mod event_classes;
 mod events;

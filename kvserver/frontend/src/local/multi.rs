@@ -119,21 +119,39 @@ pub fn watch(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     );
     connection.confirm_access(&[])?;
     let keys = &args[1..];
-    // One batch, so that the versions are those at the revision.
-    let batch = connection.batch(vec![Call::of("version", keys), Call::of("revision", &[])]);
-    let mut replies = connection.execute_all(&Arc::new(batch))?;
-    let [Frame::Array(versions), Frame::Integer(revision)] = &replies[..] else {
-        return Err(replies.remove(0));
-    };
+    let observations = observe(connection, keys)?;
     let watched = &mut connection.transaction.watched;
-    for (key, version) in paced(keys).zip(integers(versions)) {
+    for (key, observation) in paced(keys).zip(observations) {
         // A key that is watched again keeps its first version.
         if let Entry::Vacant(entry) = watched.keys.entry((connection.database, key.clone())) {
-            entry.insert(Observation { version: version as u64, revision: *revision as u64 });
+            entry.insert(observation);
             watched.bytes += key.len() + WATCH_OVERHEAD_BYTES;
         }
     }
     Ok(Frame::OK)
+}
+
+/// Reads versions and revisions in one batch, so that they belong together.
+fn observe(connection: &mut Connection, keys: &[Bytes]) -> Parsed<Vec<Observation>> {
+    let versions = Call::of("version", keys);
+    let batch = Arc::new(connection.batch(vec![versions.clone(), Call::of("revision", &[])]));
+    let mut replies = match connection.execute_all(&batch) {
+        // Each partition has its own revision.
+        Err(_) if connection.front.cluster.routing.crossing(&batch).is_some() => {
+            let of_keys = paced(keys).map(|key| Call::of("revision", &["KEY".into(), key.clone()]));
+            let batch = connection.batch([versions].into_iter().chain(of_keys).collect());
+            connection.execute_all(&Arc::new(batch))?
+        }
+        replies => replies?,
+    };
+    let [Frame::Array(versions), Frame::Integer(_), ..] = &replies[..] else {
+        return Err(replies.remove(0));
+    };
+    let revisions = Vec::from_iter(integers(&replies[1..]));
+    let pairs = integers(versions).zip(revisions.into_iter().cycle());
+    Ok(pairs
+        .map(|(version, at)| Observation { version: version as u64, revision: at as u64 })
+        .collect())
 }
 
 /// `EXEC`

@@ -113,8 +113,10 @@ pub fn is_flush(call: &Call) -> bool {
 
 /// Removes the writes to keys: those with these names, or all. `is_kept` makes exceptions.
 pub fn omit(batch: &mut Batch, names: &[String], is_kept: impl Fn(&Call) -> bool) {
+    let mut inseparable = batch.calls.iter().filter_map(Call::drafted_names).flatten();
+    let omits_all = names.is_empty() || inseparable.any(|it| names.iter().any(|name| name == it));
     let is_omitted = |call: &Call| {
-        let is_named = names.is_empty() || names.iter().any(|name| name == call.spec.name);
+        let is_named = omits_all || names.iter().any(|name| name == call.spec.name);
         is_named && writes_keys(call) && !is_kept(call)
     };
     // Later requests may name a script by its hash.

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use squall_fiber::offload_if;
 use squall_hook::Rounded;
-use squall_kvserver_core::command::{self, Batch, LONG_COST, Random, flag};
+use squall_kvserver_core::command::{self, Batch, DraftRequest, LONG_COST, Random, flag};
 use squall_kvserver_core::state_machine::{
     ApplyError, BatchOutcome, EncodedBundle, Entry, KvStateMachine, LogPosition, Observer,
     ProposalError, RemovalCounts, SplitResult, Stop,
@@ -381,6 +381,8 @@ impl<O: Observer> ReplicatedMachine<O> {
         self.run(cost(batch), |this| {
             let served = if batch.has(flag::LUA) {
                 this.read_with_scripts(query, batch)
+            } else if DraftRequest::precedes(batch) {
+                Ok(this.machine.query_draft(batch, query.value_bytes_max))
             } else {
                 this.read_without_scripts(query, batch)
             };

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use squall_api::limits::Limits;
 use squall_api::partitions::GroupId;
 use squall_client::execute::ExecuteFailure;
 use squall_kvserver_core::command::{Batch, Footprint, Place};
@@ -25,6 +26,9 @@ pub(crate) struct Dispatcher {
     pub table: Arc<RoutingTable>,
     /// The configuration has a new cluster start with partitions.
     pub starts_split: bool,
+    pub limits: Limits,
+    /// That of the stores.
+    pub hash_key: u128,
 }
 
 impl Dispatcher {

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use squall_api::partitions::{DATABASES, DatabaseSet, GroupId, Partition, SLOTS};
+use squall_api::partitions::{DATABASES, DatabaseSet, GroupId, Partition, SLOTS, key_slot};
 use squall_kvserver_core::command::{
     Batch, Call, Footprint, Merge, Place, Reach, Slots, flag, scanned_slot,
 };
@@ -100,6 +100,16 @@ impl Routes {
             partition.scope.databases().iter().any(|own| databases.includes(DatabaseSet::of(own)))
         };
         self.partitions.iter().filter(has_any).map(|partition| partition.group)
+    }
+
+    pub fn group_of_key(&self, database: u8, key: &[u8]) -> GroupId {
+        self.partition(database, key_slot(key) as u16).group
+    }
+
+    /// Returns the partition that has all keys of a footprint, in however many slots.
+    pub fn group_with_all(&self, footprint: &Footprint) -> Option<GroupId> {
+        let first = self.partition(footprint.databases.first()?, footprint.lowest_slot());
+        footprint.lies_in(first).then_some(first.group)
     }
 
     /// Returns the footprint of a batch that Redis Cluster would refuse.

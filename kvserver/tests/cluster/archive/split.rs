@@ -39,6 +39,8 @@ fn counters_in(file: &Path) -> Vec<u64> {
     let options = MachineOptions { hash_key: 0, sessions: SessionLimits::DEFAULT };
     let mut reader = SnapshotReader::open(file).unwrap();
     let mut machine = KvStateMachine::read_snapshot(options, &mut reader).unwrap();
+    // A stop before a Commit has its locks, which a cluster drops when it loads the backup.
+    machine.settle([]).unwrap();
     let scope = machine.store().placement().partition.scope;
     let keys = (0..COUNTERS).map(|number| format!("c{number}"));
     let get = |key: String| {

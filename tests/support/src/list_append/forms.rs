@@ -3,7 +3,7 @@
 /// The forms that must work with keys of several partitions: `CROSSSLOT` is a violation for them,
 /// and a refusal for the others.
 pub const ACROSS_PARTITIONS: &[Form] =
-    &[Form::Single, Form::Mget, Form::ReadingMulti, Form::WritingMulti];
+    &[Form::Single, Form::Mget, Form::ReadingMulti, Form::WritingMulti, Form::WatchedMset];
 
 /// A way to send a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -5,12 +5,21 @@
 //! | `claims.rs` | Which calls wait for which locks. |
 //! | `steps.rs` | The batches that carry the protocol's steps, and their pieces. |
 //! | `reads.rs` | The two rounds of a read. |
+//! | `composite.rs`, `transport.rs` | Replace a command by commands of one key each. |
+//! | `drafts.rs` | The reads on which such a replacement depends. |
 
 mod claims;
+mod composite;
+mod drafts;
 mod reads;
 mod steps;
+mod transport;
 
 pub use self::claims::Demand;
+pub use self::composite::{Composite, Located, Replacement, Setup};
+pub use self::drafts::DraftRequest;
+pub(super) use self::drafts::without_effect;
 pub use self::reads::{Confirmation, Finding, Stamp};
 pub(super) use self::reads::{confirm, observe};
 pub(super) use self::steps::misplaced_step;
+pub(super) use self::transport::{fetch, place};

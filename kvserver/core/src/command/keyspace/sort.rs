@@ -1,5 +1,6 @@
 //! `SORT` and `SORT_RO`. Strings compare by their bytes, whatever the locale of a node is.
 
+use alloc::collections::BTreeSet;
 use core::cmp::Ordering;
 
 use crate::command::data_types::collection::{REPEATED_BYTES_MAX, TOO_LARGE};
@@ -9,18 +10,24 @@ use crate::store::types::{Hash, List, Set, SortedSet};
 /// The pattern that stands for the element itself.
 const ELEMENT: &[u8] = b"#";
 
-/// Reads the string or the field (`key->field`) that `pattern` names, with `element` for its `*`.
-fn look_up(db: Reader, pattern: &[u8], element: &Bytes) -> Parsed<Option<Bytes>> {
-    if pattern == ELEMENT {
-        return Ok(Some(element.clone()));
-    }
-    let Some(star) = memchr::memchr(b'*', pattern) else { return Ok(None) };
+/// Returns the key and the field (`key->field`) that `pattern` names, with `element` for its `*`.
+fn substitute<'a>(pattern: &'a [u8], element: &[u8]) -> Option<(Vec<u8>, Option<&'a [u8]>)> {
+    let star = memchr::memchr(b'*', pattern)?;
     let rest = &pattern[star + 1..];
     let (suffix, field) = match memchr::memmem::find(rest, b"->") {
         Some(arrow) if arrow + 2 < rest.len() => (&rest[..arrow], Some(&rest[arrow + 2..])),
         _ => (rest, None),
     };
     let key = [&pattern[..star], element, suffix].concat();
+    Some((key, field))
+}
+
+/// Reads the string or the field that `pattern` names for `element`.
+fn look_up(db: Reader, pattern: &[u8], element: &Bytes) -> Parsed<Option<Bytes>> {
+    if pattern == ELEMENT {
+        return Ok(Some(element.clone()));
+    }
+    let Some((key, field)) = substitute(pattern, element) else { return Ok(None) };
     let wanted = if field.is_some() { Type::Hash } else { Type::String };
     let Some(record) = db.record(&key).filter(|record| record.value_type() == wanted) else {
         return Ok(None);
@@ -203,6 +210,29 @@ pub fn sort(args: &[Bytes]) -> Parsed<impl Update> {
         }
         db.replace(destination, "sortstore", list)
     })
+}
+
+/// Returns the keys that the patterns of a call name for these elements; `None` if the requests for
+/// them would exceed `bytes_max`.
+pub fn named_keys(
+    args: &[Bytes],
+    elements: &[Frame],
+    mut bytes_max: u64,
+) -> Option<BTreeSet<Vec<u8>>> {
+    const BYTES_PER_REQUEST: u64 = 256;
+    let sort = Sort::parse(args, Access::Write).unwrap_or_default();
+    let key_of = |pattern, element: &Frame| match element {
+        Frame::Bulk(element) => substitute(pattern, element).map(|(key, _)| key),
+        _ => None,
+    };
+    let patterns = sort.by.into_iter().chain(sort.gets);
+    let keys =
+        patterns.flat_map(|pattern| paced(elements).filter_map(move |it| key_of(pattern, it)));
+    let count = |key: Vec<u8>| {
+        bytes_max = bytes_max.checked_sub(BYTES_PER_REQUEST + key.len() as u64)?;
+        Some(key)
+    };
+    keys.map(count).collect()
 }
 
 /// Returns what precedes the `*` in each pattern that names keys. A malformed call names none.

@@ -223,8 +223,8 @@ fn a_damaged_snapshot_is_refused() {
     }
     assert!(matches!(restore(&[&bytes[..], b"x"].concat()), Err(SnapshotError::Damaged(_))));
     let mut newer = bytes.clone();
-    newer[8] = 11;
-    assert!(matches!(restore(&newer), Err(SnapshotError::UnknownVersion { found: 11, .. })));
+    newer[8] = 12;
+    assert!(matches!(restore(&newer), Err(SnapshotError::UnknownVersion { found: 12, .. })));
     assert!(matches!(restore(b"something else"), Err(SnapshotError::NotASnapshot)));
 }
 

@@ -5,7 +5,7 @@ use core::ops::ControlFlow::{Break, Continue};
 use squall_api::partitions::GroupId;
 
 use super::*;
-use crate::command::{Confirmation, Stamp, guarded};
+use crate::command::{Confirmation, DraftRequest, Stamp, guarded};
 use crate::cross::{AttemptId, Claim, IfLocked, Position, Runner, Step};
 
 const LEASE_MS: u64 = 500;
@@ -164,4 +164,26 @@ fn second_round_shows_expiries_as_of_the_common_time() {
         start("SET a 1 PX 10").read_around("PTTL a", ahead_ms, |it| it.now_ms += later_ms)
     };
     assert_eq!([read(4, 50), read(10, 50), read(10, 5)], ["[0 6]", "[0 -2]", "[2 2]"]);
+}
+
+#[test]
+fn draft_keeps_its_writes_private_and_needs_its_lock_and_each_request_once() {
+    let draft = |replicas: &mut Replicas, earlier_requests, lines| {
+        let request =
+            DraftRequest { attempt: attempt(), time_ms: replicas.now_ms, earlier_requests };
+        let calls = vec![guarded(0, core::iter::empty(), batch(lines).calls).unwrap()];
+        let batch = request.before(Batch { calls, ..Batch::default() });
+        show(&replicas.machines[0].query_draft(&batch, 100).replies[1])
+    };
+    let replicas = &mut start("RPUSH a x");
+    assert_eq!(draft(replicas, 0, "LLEN a"), "Nil");
+    replicas.lock("RPUSH a y");
+    assert_eq!(draft(replicas, 0, "RPUSH a y"), "[2]");
+    for wrong_count in [0, 2] {
+        assert_eq!(draft(replicas, wrong_count, "RPUSH a z"), "Nil");
+    }
+    assert_eq!(draft(replicas, 1, "LRANGE a 0 -1"), "[[x y]]");
+    replicas.release();
+    assert_eq!(draft(replicas, 2, "LLEN a"), "Nil");
+    assert_eq!(replicas.run("LRANGE a 0 -1"), "[x]");
 }

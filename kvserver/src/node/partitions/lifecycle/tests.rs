@@ -90,7 +90,12 @@ impl Node {
 
     /// Returns the value of each key after an increment.
     fn increment(&self) -> Vec<Frame> {
-        let dispatcher = Dispatcher { table: self.0.partitions.table.clone(), starts_split: false };
+        let dispatcher = Dispatcher {
+            table: self.0.partitions.table.clone(),
+            starts_split: false,
+            limits: Default::default(),
+            hash_key: 1,
+        };
         let connection = &mut ClientSession::new(1, ([127, 0, 0, 1], 1).into());
         let increment = |key: &'static str| {
             let request = Request::write(Call::of("incr", &[key.into()]));

@@ -12,12 +12,13 @@ use std::time::{Duration, Instant};
 use squall_client::execute::ExecuteFailure;
 use squall_kvserver_core::command::{Batch, Call, Footprint, Stamp, flag};
 use squall_kvserver_core::cross::{
-    Ack, AttemptId, Claim, IfLocked, KeySet, Position, Step, Verdict,
+    Ack, AttemptId, Claim, IfLocked, KeySet, Mode, Position, Step, Verdict,
 };
 use squall_kvserver_core::state_machine::BatchOutcome;
 use squall_kvserver_frontend::{BatchKind, ClientSession, IsWanted, Route};
 use squall_resp::Frame;
 
+use super::spread::keys_by_group;
 use crate::node::request::{NO_LEADER, Request};
 use crate::node::routing::part::{Part, Successor};
 use crate::node::routing::routes::Routes;
@@ -41,7 +42,7 @@ pub(super) enum Setback {
     Conflict,
     /// The attempt has lost a lock, or its routes or its epoch are out of date.
     Outdated,
-    /// The client gets this error reply.
+    /// The client gets this reply: an error, or nil for a watched key that has changed.
     Refused(Frame),
     Failed(ExecuteFailure),
 }
@@ -57,11 +58,6 @@ impl Setback {
     pub fn unexpected(replies: &[Frame]) -> Self {
         let error = replies.iter().find(|reply| reply.is_error()).cloned();
         Setback::Refused(error.unwrap_or(Frame::error("ERR a partition's reply is malformed")))
-    }
-
-    /// For a request that a split has made impossible.
-    pub fn indivisible(request: &Batch) -> Self {
-        Setback::Refused(Footprint::of(&request.calls, request.database).refusal())
     }
 
     pub fn clocks_differ() -> Self {
@@ -98,11 +94,17 @@ pub(super) struct Driver<'a> {
     if_locked: IfLocked,
     /// An earlier attempt has not reached some leader.
     has_missed_leader: bool,
+    /// What an earlier attempt has found that the request writes, for the limits on memory.
+    pub expected_bytes: u64,
 }
 
 /// Stands for a connection in the node's own requests.
 pub(super) fn own_connection() -> ClientSession {
     ClientSession::new(0, SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)))
+}
+
+pub(super) fn argument_bytes(call: &Call) -> u64 {
+    call.args.iter().map(|it| it.len() as u64).sum()
 }
 
 /// Returns the replies of a part that only its own group can run.
@@ -112,6 +114,17 @@ pub(super) fn replies_of(sent: SendResult) -> Result<Vec<Frame>, Setback> {
         Sent::Done(executed) => Ok(executed.outcome.replies),
         Sent::NeedsRouting => Err(Setback::Outdated),
     }
+}
+
+/// Returns what a request uses in each partition. A split may have made it impossible.
+pub(super) fn claims_of(
+    routes: &Routes,
+    request: &Batch,
+    mode: Mode,
+) -> Result<Vec<(Route, Claim)>, Setback> {
+    let refusal = || Setback::Refused(Footprint::of(&request.calls, request.database).refusal());
+    let all = keys_by_group(routes, request).ok_or_else(refusal)?.into_iter();
+    Ok(all.map(|(group, keys)| (routes.route_to(group), Claim { mode, keys })).collect())
 }
 
 /// Makes the result of [`Driver::retry`] the outcome of a client's `request`.
@@ -132,6 +145,7 @@ impl<'a> Driver<'a> {
             lease: LEASE_MIN,
             if_locked: IfLocked::Fail,
             has_missed_leader: false,
+            expected_bytes: 0,
         }
     }
 
@@ -250,7 +264,7 @@ impl<'a> Driver<'a> {
         request: &Batch,
     ) -> Result<(), Setback> {
         let growing = request.all_calls().filter(|call| call.spec.has(flag::DENYOOM));
-        let added_bytes = growing.flat_map(|call| &call.args).map(|it| it.len() as u64).sum();
+        let added_bytes = self.expected_bytes.max(growing.map(argument_bytes).sum());
         let (attempt, lease_ms) = (held.attempt, self.lease.as_millis() as u64);
         let (if_locked, uses_values) =
             (self.if_locked, request.calls.iter().any(Call::uses_values));

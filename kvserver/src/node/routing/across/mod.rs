@@ -4,6 +4,7 @@
 //!
 //! | file | job |
 //! |---|---|
+//! | `spread.rs` | Finds the partitions of each command, and the keys to lock. |
 //! | `plan.rs` | Divides the commands among the partitions, and joins their replies. |
 //! | `read.rs` | Reads several partitions at one moment: for clients, backups and exports. |
 //! | `write.rs` | Commits a transaction. |
@@ -14,10 +15,11 @@ mod driver;
 mod plan;
 mod read;
 mod settle;
+mod spread;
 mod write;
 
 use squall_api::features;
-use squall_kvserver_core::command::{Footprint, flag};
+use squall_kvserver_core::command::{Composite, Footprint, Setup, flag};
 use squall_kvserver_frontend::{ClientSession, IsWanted};
 
 use self::driver::Driver;
@@ -48,7 +50,7 @@ impl Dispatcher {
             Target::Each(..) => batch.has(flag::KEY_PATTERN | flag::WRITE),
             Target::One(_) | Target::Shared | Target::Divided => false,
         };
-        is_atomic && self.table.may_cross() && plan::is_possible(self.table.routes(), batch)
+        is_atomic && self.table.may_cross() && spread::is_possible(self.table.routes(), batch)
     }
 
     /// Runs all calls of a request as one.
@@ -61,10 +63,8 @@ impl Dispatcher {
     ) -> Dispatched {
         let (table, batch) = (&self.table, &request.batch);
         let (routes, footprint) = (table.routes(), Footprint::of(&batch.calls, batch.database));
-        let database = footprint.databases.first().unwrap_or(batch.database);
-        let first = routes.partition(database, footprint.lowest_slot());
-        if footprint.lies_in(first) {
-            let route = routes.route_to(first.group);
+        if let Some(group) = routes.group_with_all(&footprint) {
+            let route = routes.route_to(group);
             let part = Part { request: request.clone(), route, successor: Successor::All };
             let numbering = &mut Numbering::Pooled(connection);
             if let Sent::Done(executed) = table.send(&part, numbering, is_wanted)? {
@@ -73,9 +73,17 @@ impl Dispatcher {
         }
         let gauges = &table.node.gauges.cross;
         let mut driver = Driver::new(table, connection, is_wanted);
-        match request.is_read() {
-            true => gauges.reads.measure(|| driver.read(batch)),
-            false => gauges.writes.measure(|| driver.write(batch)),
+        let setup = Setup {
+            time_ms: 0,
+            protocol: batch.protocol,
+            settings: table.root().shared.gauges.store_stats().settings,
+            value_bytes_max: self.limits.value_bytes_max,
+            copied_bytes_max: self.limits.request_bytes_max,
+            hash_key: self.hash_key,
+        };
+        match request.is_read() && !batch.calls.iter().any(Composite::finds_keys) {
+            true => gauges.reads.measure(|| driver.read(batch, setup)),
+            false => gauges.writes.measure(|| driver.write(batch, setup)),
         }
     }
 }

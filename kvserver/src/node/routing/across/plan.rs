@@ -1,28 +1,31 @@
 //! Divides the commands of a request among the partitions, and makes its replies of theirs. It has
 //! no clock, lock or socket.
 //!
-//! A request can be divided if no command needs what another partition has read or returned.
+//! A command goes into the pieces unread, unless its replacement depends on the data. Then the
+//! partitions' drafts run the writes so far, and the probes of that command.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use squall_api::partitions::{DatabaseSet, GroupId, key_slot};
-use squall_kvserver_core::command::{Batch, Call, Footprint, Merge, Reach, Waiting, flag, guarded};
+use squall_api::partitions::GroupId;
+use squall_kvserver_core::command::{
+    Batch, Call, Guard, Located, Merge, Replacement, Setup, flag, guarded,
+};
 use squall_kvserver_core::host::paced;
 use squall_resp::Frame;
 
+use super::driver::{Setback, argument_bytes};
+use super::spread::{Spread, commands_of, selects, spread};
 use crate::node::routing::merge::merge_replies;
-use crate::node::routing::routes::{Routes, Target};
+use crate::node::routing::routes::Routes;
 
-/// Which partitions run a command.
-enum Spread {
-    /// None: it is a `SELECT`.
-    Nowhere,
-    /// It uses no key.
-    Anywhere,
-    One(GroupId),
-    ByKey,
-    Each(DatabaseSet, Merge),
-}
+const TOO_LARGE: Frame = Frame::error(
+    "ERR the request would write too much across partitions; give its keys one hash tag, or raise \
+     value_bytes_max",
+);
+
+/// Has the draft of each partition run a transaction, and returns its written bytes and reply.
+pub(super) type RunInDrafts<'a> =
+    &'a mut dyn FnMut(Vec<(GroupId, Batch)>) -> Result<Vec<(u64, Frame)>, Setback>;
 
 /// Where the reply to a command comes from. A partition's replies are in the order of its calls.
 enum Source {
@@ -31,99 +34,178 @@ enum Source {
     /// The partition of each key.
     ByKey(Vec<GroupId>),
     Each(Vec<GroupId>, Merge),
+    Replaced(Replacement),
 }
 
 pub(super) struct Plan<'a> {
+    routes: &'a Routes,
     request: &'a Batch,
     /// One for each command.
     sources: Vec<Source>,
     /// Invariant: not empty.
     pieces: BTreeMap<GroupId, Piece>,
+    /// What the drafts have written.
+    drafted_bytes: u64,
+    /// See [`Call::drafted`].
+    last_call: Option<Call>,
 }
 
 /// The calls of one partition.
+#[derive(Default)]
 struct Piece {
-    first_database: u8,
-    selected: u8,
-    calls: Vec<Call>,
+    calls: Vec<Located>,
+    /// Its draft has the effects of this many.
+    drafted: usize,
+    /// The size of the replacements among the others.
+    replacement_bytes: u64,
+    /// The others include a write of the client, which may be of any size.
+    has_unmeasured_write: bool,
 }
 
-/// Returns the commands of a request, each with its database.
-fn commands_of(request: &Batch) -> impl Iterator<Item = (&Call, u8)> {
-    let mut selected = request.database;
-    paced(request.all_calls()).filter(|call| !call.is_transaction()).map(move |call| {
-        if selects(call) {
-            Footprint::default().add(call, &mut selected);
+impl Piece {
+    /// Returns the writes that its draft lacks, and must now get.
+    fn take_undrafted(&mut self) -> Vec<Located> {
+        (self.replacement_bytes, self.has_unmeasured_write) = (0, false);
+        let new = &self.calls[std::mem::replace(&mut self.drafted, self.calls.len())..];
+        new.iter().filter(|(_, call)| !call.is_query()).cloned().collect()
+    }
+}
+
+/// Returns the calls with a `SELECT` before each change of the database.
+fn with_selects<'a>(calls: impl IntoIterator<Item = &'a Located>, mut selected: u8) -> Vec<Call> {
+    let mut all = Vec::new();
+    for (database, call) in paced(calls) {
+        if std::mem::replace(&mut selected, *database) != *database {
+            all.push(Call::of("select", &[database.to_string().into()]));
         }
-        (call, selected)
+        all.push(call.clone());
+    }
+    all
+}
+
+/// Drops the replies to the `SELECT`s of [`with_selects`].
+fn without_selects<'a>(
+    calls: impl IntoIterator<Item = &'a Located>,
+    mut selected: u8,
+    replies: Vec<Frame>,
+) -> impl Iterator<Item = Frame> {
+    let mut replies = replies.into_iter();
+    calls.into_iter().map_while(move |(database, _)| {
+        replies.nth(usize::from(std::mem::replace(&mut selected, *database) != *database))
     })
 }
 
-fn selects(call: &Call) -> bool {
-    call.spec.action.reach == Reach::Select
+fn as_transaction(batch: Batch, guards: Vec<Guard>) -> Batch {
+    let transaction = guarded(batch.database, guards.into_iter(), batch.calls);
+    Batch { calls: vec![transaction.expect("the table has the command")], ..batch }
 }
 
-fn spread(routes: &Routes, call: &Call, database: u8) -> Option<Spread> {
-    if call.spec.has(flag::SEPARABLE) {
-        return Some(Spread::ByKey);
+/// Returns the transactions that test the watched keys of each partition.
+pub(super) fn guards_by_group(routes: &Routes, request: &Batch) -> Vec<(GroupId, Batch)> {
+    let mut all = BTreeMap::<_, Vec<_>>::new();
+    for guard in paced(request.calls[0].guards(request.database)) {
+        all.entry(routes.group_of_key(guard.database, &guard.key)).or_default().push(guard);
     }
-    match call.spec.action.reach {
-        _ if call.spec.has(flag::LUA | flag::IMPORT) || call.is_bare_revision() => None,
-        Reach::Base | Reach::Group => None,
-        Reach::Select => Some(Spread::Nowhere),
-        Reach::Keys if call.keys().next().is_none() => Some(Spread::Anywhere),
-        _ => match routes.target_of_call(call, database) {
-            Target::One(group) => Some(Spread::One(group)),
-            Target::Each(databases, merge) => Some(Spread::Each(databases, merge)),
-            Target::Shared | Target::Divided | Target::Refused(_) => None,
-        },
-    }
-}
-
-pub(super) fn is_possible(routes: &Routes, request: &Batch) -> bool {
-    request.waiting == Waiting::Never
-        && !request.calls.iter().any(Call::has_guards)
-        && commands_of(request).all(|(call, database)| spread(routes, call, database).is_some())
+    all.into_iter().map(|(group, own)| (group, as_transaction(Batch::default(), own))).collect()
 }
 
 impl<'a> Plan<'a> {
-    /// Returns `None` unless the request [`is_possible`] and uses keys.
-    pub fn new(routes: &Routes, request: &'a Batch) -> Option<Self> {
-        let mut plan = Self { request, sources: Vec::new(), pieces: BTreeMap::new() };
-        let footprint = Footprint::of(&request.calls, request.database);
-        let any = routes.partition(footprint.databases.first()?, footprint.lowest_slot()).group;
-        for (call, database) in commands_of(request) {
-            let source = match spread(routes, call, database)? {
+    /// Makes a piece for each of `groups`, which are those of `keys_by_group`.
+    pub fn new(
+        routes: &'a Routes,
+        request: &'a Batch,
+        groups: impl Iterator<Item = GroupId>,
+        setup: &Setup,
+        drafts: RunInDrafts,
+    ) -> Result<Self, Setback> {
+        let pieces = BTreeMap::from_iter(groups.map(|group| (group, Piece::default())));
+        let home = *pieces.keys().next().expect("the request uses keys");
+        let mut plan = Self {
+            routes,
+            request,
+            sources: Vec::new(),
+            pieces,
+            drafted_bytes: 0,
+            last_call: None,
+        };
+        let mut has_replaced_write = false;
+        for command @ (database, call) in commands_of(request) {
+            let mut add = |group| plan.add(group, (database, call.clone()));
+            let source = match spread(routes, command).expect("`keys_by_group` has checked it") {
                 Spread::Nowhere => Source::Select,
-                Spread::Anywhere => Source::One(plan.add(any, call.clone(), database)),
-                Spread::One(group) => Source::One(plan.add(group, call.clone(), database)),
-                Spread::ByKey => Source::ByKey(plan.add_by_key(routes, call, database)),
+                Spread::Anywhere => Source::One(add(home)),
+                Spread::One(group) => Source::One(add(group)),
                 Spread::Each(databases, merge) => {
-                    let groups = routes.groups_of(databases);
-                    let added = groups.map(|group| plan.add(group, call.clone(), database));
-                    Source::Each(added.collect(), merge)
+                    Source::Each(routes.groups_of(databases).map(add).collect(), merge)
+                }
+                Spread::ByKey => Source::ByKey(plan.add_by_key(command)),
+                Spread::Replaced(composite) => {
+                    let replacement =
+                        composite.replace(command, setup, &mut |it| plan.probe(it, drafts))?;
+                    for call in paced(&replacement.calls) {
+                        let piece = plan.piece(plan.group_of(call));
+                        piece.replacement_bytes += argument_bytes(&call.1);
+                        piece.calls.push(call.clone());
+                    }
+                    has_replaced_write |= !call.is_query();
+                    plan.check_size(setup)?;
+                    Source::Replaced(replacement)
                 }
             };
             plan.sources.push(source);
         }
-        (!plan.pieces.is_empty()).then_some(plan)
+        if has_replaced_write {
+            plan.complete_drafts(drafts)?;
+            plan.check_size(setup)?;
+        }
+        Ok(plan)
     }
 
-    fn add(&mut self, group: GroupId, call: Call, database: u8) -> GroupId {
-        let new = Piece { first_database: database, selected: database, calls: Vec::new() };
-        let piece = self.pieces.entry(group).or_insert(new);
-        if std::mem::replace(&mut piece.selected, database) != database {
-            piece.calls.push(Call::of("select", &[database.to_string().into()]));
+    /// Measures the remaining writes, so that the pieces can run without limits.
+    fn complete_drafts(&mut self, drafts: RunInDrafts) -> Result<(), Setback> {
+        let unmeasured = self.pieces.iter_mut().filter(|(_, piece)| piece.has_unmeasured_write);
+        let writes = unmeasured.map(|(group, piece)| (*group, piece.take_undrafted())).collect();
+        self.run_in_drafts(&writes, drafts)?;
+        let logged = self.pieces.values().flat_map(|piece| &piece.calls).map(|(_, call)| call);
+        let writes =
+            logged.chain(self.request.all_calls()).filter(|call| call.spec.has(flag::WRITE));
+        self.last_call = Some(Call::drafted(BTreeSet::from_iter(writes.map(|it| it.spec.name))));
+        Ok(())
+    }
+
+    /// Returns the size of the drafted writes and of the replacements.
+    pub fn written_bytes(&self) -> u64 {
+        self.drafted_bytes + self.pieces.values().map(|piece| piece.replacement_bytes).sum::<u64>()
+    }
+
+    fn check_size(&self, setup: &Setup) -> Result<(), Setback> {
+        if self.written_bytes() > setup.copied_bytes_max {
+            return Err(Setback::Refused(TOO_LARGE));
         }
+        Ok(())
+    }
+
+    fn group_of(&self, (database, call): &Located) -> GroupId {
+        self.routes.group_of_key(*database, call.keys().next().expect("a replacement has one key"))
+    }
+
+    fn piece(&mut self, group: GroupId) -> &mut Piece {
+        self.pieces.get_mut(&group).expect("`keys_by_group` has all partitions of the request")
+    }
+
+    fn add(&mut self, group: GroupId, call: Located) -> GroupId {
+        debug_assert!(!selects(&call.1));
+        let piece = self.piece(group);
+        piece.has_unmeasured_write |= !call.1.is_query();
         piece.calls.push(call);
         group
     }
 
-    fn add_by_key(&mut self, routes: &Routes, call: &Call, database: u8) -> Vec<GroupId> {
+    fn add_by_key(&mut self, (database, call): (u8, &Call)) -> Vec<GroupId> {
         let (_, _, args_per_key) = call.spec.key_range();
         let (mut groups, mut args_by_group) = (Vec::new(), BTreeMap::new());
         for of_key in paced(call.args[1..].chunks(args_per_key as usize)) {
-            let group = routes.partition(database, key_slot(&of_key[0]) as u16).group;
+            let group = self.routes.group_of_key(database, &of_key[0]);
             let args = args_by_group.entry(group).or_insert_with(|| call.args[..1].to_vec());
             args.extend_from_slice(of_key);
             groups.push(group);
@@ -131,38 +213,80 @@ impl<'a> Plan<'a> {
         for (group, args) in args_by_group {
             let own =
                 Call::new(call.spec, args).expect("the checked call has a value for each key");
-            self.add(group, own, database);
+            self.add(group, (database, own));
         }
         groups
     }
 
-    /// Returns each partition's reads, in the order of the groups.
+    /// Returns the replies that reads would have after the pieces so far.
+    fn probe(&mut self, reads: &[Located], drafts: RunInDrafts) -> Result<Vec<Frame>, Setback> {
+        let mut by_group = BTreeMap::<GroupId, Vec<Located>>::new();
+        for read in paced(reads) {
+            let group = self.group_of(read);
+            by_group
+                .entry(group)
+                .or_insert_with(|| self.piece(group).take_undrafted())
+                .push(read.clone());
+        }
+        let mut replies = BTreeMap::new();
+        for ((group, calls), all) in by_group.iter().zip(self.run_in_drafts(&by_group, drafts)?) {
+            let writes = calls.iter().take_while(|(_, call)| !call.is_query()).count();
+            replies.insert(*group, without_selects(calls, 0, all).skip(writes));
+        }
+        let in_order = paced(reads).map(|read| replies.get_mut(&self.group_of(read))?.next());
+        in_order.collect::<Option<_>>().ok_or_else(|| Setback::unexpected(&[]))
+    }
+
+    fn run_in_drafts(
+        &mut self,
+        calls: &BTreeMap<GroupId, Vec<Located>>,
+        drafts: RunInDrafts,
+    ) -> Result<Vec<Vec<Frame>>, Setback> {
+        let batches = calls.iter().map(|(group, calls)| {
+            let batch = Batch { calls: with_selects(calls, 0), ..Batch::default() };
+            (*group, as_transaction(batch, Vec::new()))
+        });
+        let mut replies = Vec::new();
+        for (bytes, reply) in drafts(batches.collect())? {
+            let Frame::Array(all) = reply else { return Err(Setback::unexpected(&[reply])) };
+            // The piece would not refuse it, and so differ from the draft.
+            let lacks_memory =
+                |it: &&Frame| matches!(it, Frame::Error(text) if text.starts_with("OOM"));
+            if let Some(error) = all.iter().find(lacks_memory) {
+                return Err(Setback::Refused(error.clone()));
+            }
+            self.drafted_bytes += bytes;
+            replies.push(all);
+        }
+        Ok(replies)
+    }
+
+    /// Returns each partition's calls, in the order of the groups.
     pub fn reads(&self) -> impl Iterator<Item = (GroupId, Batch)> {
-        let Batch { ref caller, protocol, is_untouching, .. } = *self.request;
-        self.pieces.iter().map(move |(group, Piece { first_database, calls, .. })| {
-            let (caller, calls, database) = (caller.clone(), calls.clone(), *first_database);
+        let Batch { ref caller, database, protocol, is_untouching, .. } = *self.request;
+        self.pieces.iter().map(move |(group, piece)| {
+            let (caller, calls) = (caller.clone(), with_selects(&piece.calls, database));
             (*group, Batch { caller, database, protocol, is_untouching, calls, ..Batch::default() })
         })
     }
 
     /// As [`Self::reads`], with the calls in one transaction.
     pub fn pieces(&self) -> impl Iterator<Item = (GroupId, Batch)> {
-        self.reads().map(|(group, batch)| {
-            let piece = guarded(batch.database, std::iter::empty(), batch.calls);
-            (group, Batch { calls: vec![piece.expect("the table has the command")], ..batch })
+        self.reads().map(|(group, mut batch)| {
+            batch.calls.extend(self.last_call.clone());
+            (group, as_transaction(batch, Vec::new()))
         })
     }
 
     /// Returns the request's replies from those of each partition; `None` if some are missing.
-    pub fn join(&self, of_pieces: Vec<Vec<Frame>>) -> Option<Vec<Frame>> {
+    pub fn join(&self, of_pieces: Vec<Vec<Frame>>, setup: &Setup) -> Option<Vec<Frame>> {
         let mut by_group = BTreeMap::new();
         for ((group, piece), replies) in self.pieces.iter().zip(of_pieces) {
-            let own = piece.calls.iter().zip(replies).filter(|(call, _)| !selects(call));
-            by_group.insert(*group, own.map(|(_, reply)| reply));
+            by_group.insert(*group, without_selects(&piece.calls, self.request.database, replies));
         }
         let mut next_of = |group: &GroupId| by_group.get_mut(group)?.next();
         let mut replies = Vec::with_capacity(self.sources.len());
-        for ((call, _), source) in commands_of(self.request).zip(&self.sources) {
+        for (command @ (_, call), source) in commands_of(self.request).zip(&self.sources) {
             replies.push(match source {
                 Source::Select => Frame::OK,
                 Source::One(group) => next_of(group)?,
@@ -170,6 +294,10 @@ impl<'a> Plan<'a> {
                 Source::Each(groups, merge) => {
                     let all = groups.iter().map(&mut next_of).collect::<Option<_>>()?;
                     merge_replies(*merge, call, all)
+                }
+                Source::Replaced(replacement) => {
+                    let all = replacement.calls.iter().map(|call| next_of(&self.group_of(call)));
+                    replacement.reply(command, setup, all.collect::<Option<_>>()?)
                 }
             });
         }

@@ -9,13 +9,14 @@ use std::time::Duration;
 
 use squall_api::partitions::GroupId;
 use squall_client::execute::ExecuteFailure;
-use squall_kvserver_core::command::{Batch, Confirmation, Finding, Stamp};
+use squall_kvserver_core::command::{Batch, Confirmation, Finding, Setup, Stamp};
 use squall_kvserver_core::cross::{AttemptId, Claim, KeySet, Mode};
 use squall_kvserver_frontend::Route;
 use squall_resp::Frame;
 
 use super::driver::{
-    CLOCK_DIFFERENCE_MAX, Driver, LeaderWait, Setback, outcome_of, own_connection, replies_of,
+    CLOCK_DIFFERENCE_MAX, Driver, LeaderWait, Setback, claims_of, outcome_of, own_connection,
+    replies_of,
 };
 use super::plan::Plan;
 use crate::node::parallel::in_parallel;
@@ -35,22 +36,30 @@ struct Moment {
     locked_by: Option<AttemptId>,
 }
 
+impl Moment {
+    fn time_ms(&self) -> u64 {
+        self.stamps.iter().map(|stamp| stamp.time_ms).max().unwrap_or(0)
+    }
+}
+
 fn leader_wait(locked_by: Option<AttemptId>) -> LeaderWait {
     if locked_by.is_some() { LeaderWait::Brief } else { LeaderWait::WhileWanted }
 }
 
 impl Driver<'_> {
     /// Runs a client's reads.
-    pub fn read(&mut self, request: &Batch) -> Dispatched {
+    pub fn read(&mut self, request: &Batch, setup: Setup) -> Dispatched {
         let result = self.retry(|driver, routes| {
-            let plan = Plan::new(routes, request).ok_or_else(|| Setback::indivisible(request))?;
+            let claims = claims_of(routes, request, Mode::Read)?;
+            let groups = claims.iter().map(|(route, _)| route.group);
+            let no_drafts = &mut |_| unreachable!("a read that needs probes runs as a write");
+            let plan = Plan::new(routes, request, groups, &setup, no_drafts)?;
             let reads =
                 Vec::from_iter(plan.reads().map(|(group, it)| (routes.route_to(group), it)));
-            let claims =
-                reads.iter().map(|(route, it)| (*route, Claim::of(&it.calls, it.database)));
-            let confirm = |driver: &mut Self, moment: &Moment| driver.confirm(&reads, moment);
-            let replies = driver.at_one_moment(&Vec::from_iter(claims), confirm)?;
-            plan.join(replies).ok_or_else(|| Setback::unexpected(&[]))
+            let (replies, time_ms) = driver.at_one_moment(&claims, |driver, moment| {
+                Ok(driver.confirm(&reads, moment)?.map(|replies| (replies, moment.time_ms())))
+            })?;
+            plan.join(replies, &Setup { time_ms, ..setup }).ok_or_else(|| Setback::unexpected(&[]))
         });
         Ok(outcome_of(result?, request))
     }
@@ -87,9 +96,9 @@ impl Driver<'_> {
     fn confirm(
         &mut self,
         reads: &[(Route, Batch)],
-        &Moment { ref stamps, locked_by }: &Moment,
+        moment @ &Moment { ref stamps, locked_by }: &Moment,
     ) -> Result<Option<Vec<Vec<Frame>>>, Setback> {
-        let time_ms = stamps.iter().map(|stamp| stamp.time_ms).max().unwrap_or(0);
+        let time_ms = moment.time_ms();
         let (table, mut pause) = (self.table, Duration::from_millis(1));
         while pause < 2 * CLOCK_DIFFERENCE_MAX {
             let batches = reads.iter().zip(stamps).map(|((route, reads), &stamp)| {

@@ -1,0 +1,297 @@
+//! Replaces a command whose keys are in several partitions by commands of one key each.
+//!
+//! Most need *probes* first: reads of the locked keys, which see the transaction's earlier writes.
+//! A move or a pop only checks types and lengths, so its cost does not grow with the collections.
+//! The other commands run on copies of their values; see `transport.rs`.
+
+use squall_api::features::LEVEL;
+
+use super::transport::{self, Copies};
+use crate::command::data_types::stream::ReadOptions;
+use crate::command::keyspace::sort;
+use crate::command::prelude::*;
+use crate::command::{Call, Reach, flag};
+use crate::store::Settings;
+
+/// A call of one key, with its database.
+pub type Located = (u8, Call);
+
+/// Runs reads, and returns a reply for each.
+pub type Probe<'a, Error> = &'a mut dyn FnMut(&[Located]) -> Result<Vec<Frame>, Error>;
+
+/// What a command that runs at the client's node depends on, besides values.
+#[derive(Clone, Copy)]
+pub struct Setup {
+    /// In log time.
+    pub time_ms: u64,
+    pub protocol: Protocol,
+    pub settings: Settings,
+    pub value_bytes_max: u64,
+    pub copied_bytes_max: u64,
+    /// That of the cluster, so that a stored set has the order of those that it replaces.
+    pub hash_key: u128,
+}
+
+/// How a command is replaced.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Composite {
+    MoveElement,
+    MoveMember,
+    /// `length` is the command that counts the elements.
+    PopFirst {
+        length: &'static str,
+    },
+    SetAll,
+    ReadStreams,
+    OnCopies,
+}
+
+/// The calls that run in the place of a command.
+pub struct Replacement {
+    pub calls: Vec<Located>,
+    reply: Reply,
+}
+
+/// How the command's reply follows from theirs.
+enum Reply {
+    Known(Frame),
+    First,
+    Streams,
+    /// The calls fetch the values on which the command then runs.
+    Computed,
+}
+
+impl Composite {
+    /// Returns `None` for a command that cannot be replaced.
+    pub fn of(call: &Call) -> Option<Self> {
+        if call.spec.keys.iter().any(|keys| keys.is_ambiguous(&call.args)) {
+            return None;
+        }
+        Some(match call.spec.name {
+            "lmove" | "rpoplpush" | "blmove" | "brpoplpush" => Self::MoveElement,
+            "smove" => Self::MoveMember,
+            "lmpop" | "blmpop" | "blpop" | "brpop" => Self::PopFirst { length: "llen" },
+            "zmpop" | "bzmpop" | "bzpopmin" | "bzpopmax" => Self::PopFirst { length: "zcard" },
+            "msetnx" | "msetex" => Self::SetAll,
+            "xread" | "xreadgroup" => Self::ReadStreams,
+            _ if transport::runs_on_copies(call) => Self::OnCopies,
+            _ => return None,
+        })
+    }
+
+    /// Whether a call needs locks even if it only reads: a `SORT` finds keys as it runs.
+    pub fn finds_keys(call: &Call) -> bool {
+        call.spec.action.reach == Reach::Patterns && sort::key_patterns(&call.args).count() > 0
+    }
+
+    /// `call` must have passed [`Call::check`]. A blocking command does not wait.
+    pub fn replace<Error>(
+        self,
+        (database, call): (u8, &Call),
+        setup: &Setup,
+        probe: Probe<Error>,
+    ) -> Result<Replacement, Error> {
+        let mut replacing = Replacing { call, database, probe };
+        match self {
+            Self::MoveElement => replacing.move_element(),
+            Self::MoveMember => replacing.move_member(),
+            Self::PopFirst { length } => replacing.pop_first(length),
+            Self::SetAll => replacing.set_all(),
+            Self::ReadStreams => replacing.read_streams(),
+            Self::OnCopies => replacing.run_on_copies(setup),
+        }
+    }
+}
+
+impl Replacement {
+    fn none(reply: impl Into<Frame>) -> Self {
+        Self { calls: Vec::new(), reply: Reply::Known(reply.into()) }
+    }
+
+    /// Returns the reply to the command from the `replies` to its calls.
+    pub fn reply(
+        &self,
+        (database, call): (u8, &Call),
+        setup: &Setup,
+        replies: Vec<Frame>,
+    ) -> Frame {
+        if let Some(error) = replies.iter().find(|reply| reply.is_error()) {
+            return error.clone();
+        }
+        match &self.reply {
+            Reply::Known(reply) => reply.clone(),
+            Reply::First => replies.into_iter().next().unwrap_or(Frame::Nil),
+            Reply::Streams => replies.into_iter().fold(Frame::NilArray, join_streams),
+            Reply::Computed => {
+                let mut copies = Copies::new(setup);
+                copies
+                    .add(&self.calls, replies)
+                    .err()
+                    .unwrap_or_else(|| copies.run(call, database).0)
+            }
+        }
+    }
+}
+
+fn join_streams(mut all: Frame, next: Frame) -> Frame {
+    match (&mut all, next) {
+        (Frame::Array(streams), Frame::Array(more)) => streams.extend(more),
+        (Frame::Map(streams), Frame::Map(more)) => streams.extend(more),
+        (_, Frame::NilArray) => {}
+        (_, first) => return first,
+    }
+    all
+}
+
+const ZERO: Frame = Frame::Integer(0);
+
+struct Replacing<'a, 'p, Error> {
+    call: &'a Call,
+    database: u8,
+    probe: Probe<'p, Error>,
+}
+
+impl<Error> Replacing<'_, '_, Error> {
+    fn read(&mut self, calls: impl IntoIterator<Item = Call>) -> Result<Vec<Frame>, Error> {
+        let calls = self.locate(calls);
+        (self.probe)(&calls)
+    }
+
+    fn locate(&self, calls: impl IntoIterator<Item = Call>) -> Vec<Located> {
+        paced(calls).map(|call| (self.database, call)).collect()
+    }
+
+    fn by(&self, calls: impl IntoIterator<Item = Call>, reply: Reply) -> Replacement {
+        Replacement { calls: self.locate(calls), reply }
+    }
+
+    /// Returns the same command with other arguments.
+    fn with_args(&self, parts: &[&[Bytes]]) -> Call {
+        Call { spec: self.call.spec, args: parts.concat(), inner: Vec::new() }
+    }
+
+    fn move_element(&mut self) -> Result<Replacement, Error> {
+        let args = &self.call.args;
+        let (pops_left, pushes_left) = match &args[3..] {
+            [from, to, ..] => (is(from, "LEFT"), is(to, "LEFT")),
+            _ => (false, true),
+        };
+        let (index, pop) = if pops_left { ("0", "lpop") } else { ("-1", "rpop") };
+        let peek = Call::of("lindex", &[args[1].clone(), index.into()]);
+        let found = self.read([peek, Call::of("llen", &args[2..3])])?;
+        Ok(match (&found[0], &found[1]) {
+            (Frame::Bulk(element), Frame::Integer(_)) => {
+                let push = if pushes_left { "lpush" } else { "rpush" };
+                let push = Call::of(push, &[args[2].clone(), element.clone()]);
+                self.by([push, Call::of(pop, &args[1..2])], Reply::Known(element.into()))
+            }
+            (Frame::Bulk(_), reply) | (reply, _) => Replacement::none(reply.clone()),
+        })
+    }
+
+    fn move_member(&mut self) -> Result<Replacement, Error> {
+        let args = &self.call.args;
+        let at = |name, key: usize| Call::of(name, &[args[key].clone(), args[3].clone()]);
+        let sizes = [1, 2].map(|key| Call::of("scard", &args[key..=key]));
+        let found = self.read(sizes.into_iter().chain([at("sismember", 1)]))?;
+        // An absent source hides a wrong type of the destination.
+        let refusal =
+            found.iter().enumerate().find(|(at, it)| it.is_error() || (*at != 1 && **it == ZERO));
+        Ok(match refusal {
+            Some((_, reply)) => Replacement::none(reply.clone()),
+            None => self.by([at("srem", 1), at("sadd", 2)], Reply::First),
+        })
+    }
+
+    fn pop_first(&mut self, length: &'static str) -> Result<Replacement, Error> {
+        let args = &self.call.args;
+        let positions = Vec::from_iter(self.call.spec.keys[0].positions(args));
+        let lengths = self.read(positions.iter().map(|at| Call::of(length, &args[*at..=*at])))?;
+        let Some((&at, _)) = positions.iter().zip(lengths).find(|(_, length)| *length != ZERO)
+        else {
+            return Ok(Replacement::none(Frame::NilArray));
+        };
+        let (first, end) = (positions[0], positions[0] + positions.len());
+        let mut pop = self.with_args(&[&args[..first], &args[at..=at], &args[end..]]);
+        // Unless the keys come first, their number precedes them.
+        if first > 1 {
+            pop.args[first - 1] = "1".into();
+        }
+        Ok(self.by([pop], Reply::First))
+    }
+
+    /// `MSETNX` is `MSETEX` with the option `NX`.
+    fn set_all(&mut self) -> Result<Replacement, Error> {
+        let (call, only_new) = (self.call, ["NX".into()]);
+        let (pairs, options) = match call.spec.name {
+            "msetnx" => (&call.args[1..], &only_new[..]),
+            _ => call.args[2..].split_at(2 * call.keys().count()),
+        };
+        let (conditions, expiry): (Vec<_>, Vec<_>) =
+            options.iter().cloned().partition(|option| is(option, "NX") || is(option, "XX"));
+        if let Some(condition) = conditions.first() {
+            let found = self.read(pairs.chunks(2).map(|pair| Call::of("exists", &pair[..1])))?;
+            if found.iter().any(|exists| *exists != is(condition, "XX").into()) {
+                return Ok(Replacement::none(false));
+            }
+        }
+        let set = |pair: &[Bytes]| Call::of("msetex", &[&["1".into()], pair, &expiry[..]].concat());
+        Ok(self.by(pairs.chunks(2).map(set), Reply::First))
+    }
+
+    fn read_streams(&mut self) -> Result<Replacement, Error> {
+        let args = &self.call.args;
+        let read = match ReadOptions::parse(args, LEVEL) {
+            Ok(read) => read,
+            Err(error) => return Ok(Replacement::none(error)),
+        };
+        let (head, keys_and_ids) = args.split_at(args.len() - 2 * read.keys.len());
+        let (keys, ids) = keys_and_ids.split_at(read.keys.len());
+        let mut wanted = 0..keys.len();
+        if self.call.spec.has(flag::WRITE) {
+            // If one stream fails, no other may deliver. That one then runs alone, for its error.
+            let found =
+                self.read(keys.iter().zip(ids).map(|(key, id)| check_group(key, read.group, id)))?;
+            wanted = found.iter().position(Frame::is_error).map_or(wanted, |at| at..at + 1);
+        }
+        let calls = wanted.map(|at| self.with_args(&[head, &keys[at..=at], &ids[at..=at]]));
+        Ok(self.by(calls, Reply::Streams))
+    }
+
+    fn run_on_copies(&mut self, setup: &Setup) -> Result<Replacement, Error> {
+        let (call, database) = (self.call, self.database);
+        let fetches = transport::fetches(call, database, setup.copied_bytes_max);
+        if call.is_query() && !Composite::finds_keys(call) {
+            return Ok(Replacement { calls: fetches, reply: Reply::Computed });
+        }
+        let mut copies = Copies::new(setup);
+        let mut added = copies.add(&fetches, (self.probe)(&fetches)?);
+        if added.is_ok() && Composite::finds_keys(call) {
+            added = match copies.further_fetches(call, database) {
+                Ok(fetches) => copies.add(&fetches, (self.probe)(&fetches)?),
+                Err(error) => Err(error),
+            };
+        }
+        let (reply, mut calls) = match added {
+            Ok(()) => copies.run(call, database),
+            Err(error) => return Ok(Replacement::none(error)),
+        };
+        // A client's cache tracks only what a piece reads.
+        calls.extend(call.is_query().then(|| (database, Call::of("touch", &call.args[1..2]))));
+        Ok(Replacement { calls, reply: Reply::Known(reply) })
+    }
+}
+
+/// Returns a read that fails if `XREADGROUP` would fail for this key, group or id.
+fn check_group(key: &Bytes, group: &[u8], id: &Bytes) -> Call {
+    let from = match id[..] {
+        [b'>'] => "0".into(),
+        // `XPENDING` would accept these.
+        [b'-' | b'+'] | [b'(', ..] => "invalid".into(),
+        _ => id.clone(),
+    };
+    Call::of(
+        "xpending",
+        &[key.clone(), Bytes::copy_from_slice(group), from, "+".into(), "1".into()],
+    )
+}
