@@ -11,6 +11,7 @@ Examples:
   differential.py --only HSET,HGETEX --nodes 1        some commands, and one that adds their data
   differential.py --seconds 300 --keep-going          one example of each kind of difference
   differential.py --set hot_bytes_max=1 --cold        each request finds the values on disk
+  differential.py --set partitions=8                  database 0 is divided; see can_cross()
   differential.py --server redis                      checks this tool: the judge on both sides
 """
 
@@ -66,6 +67,12 @@ READERS = {
     "stream": "XINFO STREAM {} FULL COUNT 0",
     "array": f"ARSCAN {{}} 0 {2**64 - 2}",
 }
+
+
+def can_cross(command: Command) -> bool:
+    """Whether a divided database runs the command with keys of any slots."""
+    is_for_scripts = command[0].startswith(("EVAL", "FCALL", "SCRIPT", "FUNCTION"))
+    return not (is_for_scripts or can_block(command) or command[0] == "SWAPDB")
 
 
 def blocked_clients(connection: Connection) -> int:
@@ -132,7 +139,7 @@ class Round(contextlib.ExitStack):
         for client in self.clients + self.waiters:
             client.before_request = functools.partial(wait_until_saved, observers)
 
-    def run(self, steps: int) -> None:
+    def run(self, steps: int, is_divided: bool) -> None:
         self.clients[0].send(["FLUSHALL"], ["SCRIPT", "FLUSH"], ["FUNCTION", "FLUSH"])
         for _ in range(3):
             self.clients[0].receive()
@@ -140,11 +147,11 @@ class Round(contextlib.ExitStack):
             self.command: 160,
             self.pipeline: 6,
             self.transaction: 12,
-            self.script: 12,
+            self.script: 0 if is_divided else 12,
             self.watch: 3,
             self.restore_type: 10,
             self.bulk: 2,
-            self.block: 1,
+            self.block: 0 if is_divided else 1,
         }
         while self.steps < steps:
             self.steps += 1
@@ -258,7 +265,11 @@ def compare_with(judge: Judge, options: argparse.Namespace) -> bool:
     # The timeouts of redis-server are as precise as its hz.
     reference_setup = Setup("redis", redis_options=("--hz", "500"), redis_program=judge.program)
     setup = reference_setup if options.server == "redis" else Setup.from_options(options)
-    is_sent = functools.partial(disagreements.is_sent, judge.name)
+    is_divided = any(setting.startswith("partitions=") for setting in setup.settings)
+
+    def is_sent(command: Command) -> bool:
+        return disagreements.is_sent(judge.name, command) and (not is_divided or can_cross(command))
+
     differences: Counter[tuple[str, ...]] = Counter()
     steps = 0
     with reference_setup.start() as reference, setup.start() as server:
@@ -271,7 +282,7 @@ def compare_with(judge: Judge, options: argparse.Namespace) -> bool:
                 if options.cold:
                     current.keep_values_cold()
                 try:
-                    current.run(options.steps)
+                    current.run(options.steps, is_divided)
                 except DifferenceError as error:
                     if error.kind not in differences:
                         print(f"{judge}, seed {seed}, step {current.steps}, {error}\n", flush=True)
