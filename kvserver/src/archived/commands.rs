@@ -16,6 +16,9 @@ struct Listed<'a> {
     keys: Vec<&'a Bytes>,
 }
 
+/// Those of a `place` without a value.
+const REMOVAL_ARGS: usize = 3;
+
 pub(super) fn list(
     entry: &Bytes,
     visit: &mut dyn FnMut(LoggedCommand),
@@ -62,6 +65,10 @@ fn join<'a>(pieces: impl Iterator<Item = &'a Batch>) -> Vec<Listed<'a>> {
                 all.push(Listed { database, name, keys: Vec::new() });
             }
             all[at].keys.extend(call.keys());
+            // The old name comes first, whichever partition has it.
+            if name != call.spec.name && call.args.len() == REMOVAL_ARGS {
+                all[at].keys.rotate_right(1);
+            }
         }
     }
     all

@@ -41,6 +41,11 @@ pub trait Fork: Send {
     /// Returns a request that is not omitted, although a repair in the log has undone it.
     fn other_undo(&self) -> Option<EntryName>;
     fn take_doubts(&mut self) -> Doubts;
+    /// Returns the keys that a later request has copied to another partition, with a value that
+    /// the wanted history lacks. No repair reaches those copies.
+    fn take_copied_keys(&mut self) -> Vec<Key> {
+        Vec::new()
+    }
 }
 
 /// A request in a group's log. It displays as `kvctl backup log` shows it: `4711`, `5:4711.2`.

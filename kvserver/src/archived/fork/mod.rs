@@ -58,6 +58,7 @@ pub(super) struct Fork {
     /// not reached the log.
     unchecked: BTreeSet<Key>,
     doubts: Doubts,
+    copied_keys: BTreeSet<Key>,
     spillers: [Spiller; 2],
     /// For values that exceed the memory.
     dir: PathBuf,
@@ -79,6 +80,7 @@ impl Fork {
             other_undo: None,
             unchecked: BTreeSet::new(),
             doubts: Doubts::default(),
+            copied_keys: BTreeSet::new(),
             spillers: Default::default(),
             dir,
         }
@@ -105,6 +107,9 @@ impl Fork {
         let session = request.proposal.session;
         let omission = omission.or_else(|| self.deferred.remove(&session?));
         let batch = request.batch();
+        if omission.is_none() && batch.is_across() {
+            self.record_copies(batch)?;
+        }
         let own_pops =
             self.queues.prepare(batch, &self.actual.machine, &mut self.wanted.machine, position)?;
 
@@ -149,6 +154,19 @@ impl Fork {
             self.doubts.later_flush.get_or_insert(name);
         }
         changed.into_iter().for_each(|change| self.mark(change));
+        Ok(())
+    }
+
+    fn record_copies(&mut self, piece: &Batch) -> Result<(), Unreadable> {
+        let mut sources = Vec::new();
+        request::for_each_call(piece, |database, call| {
+            sources.extend(call.copied_key().map(|name| Key { database, name: name.clone() }));
+        });
+        for key in sources {
+            if self.actual.machine.dump(key.database, &key.name)? != self.wanted_value(&key)? {
+                self.copied_keys.insert(key);
+            }
+        }
         Ok(())
     }
 
@@ -321,6 +339,10 @@ impl replayer::Fork for Fork {
 
     fn other_undo(&self) -> Option<EntryName> {
         self.other_undo
+    }
+
+    fn take_copied_keys(&mut self) -> Vec<Key> {
+        std::mem::take(&mut self.copied_keys).into_iter().collect()
     }
 
     fn take_doubts(&mut self) -> Doubts {

@@ -145,3 +145,19 @@ fn transaction_is_listed_once_and_undone_in_all_partitions() {
     cluster.kvctl_ok(&["backup", "undo", &entry]);
     assert_eq!(redis.run("MGET a b c"), "[2 3 3]");
 }
+
+#[test]
+fn undo_reports_a_value_that_has_left_its_partition() {
+    let archive = Archive::encrypted();
+    let (cluster, _archiver) = start(&archive, 1, &["partitions=4"]);
+    let redis = &mut cluster.redis(1);
+    redis.run("RPUSH a good");
+    redis.run("LPUSH a bad;RENAME a b");
+    let [rename, push] = ["rename", "lpush"].map(|name| entry_of(&cluster, &archive, name));
+    assert_eq!(archive.json(&["log", "--command", "rename"])[0]["keys"][0], "a");
+    let incomplete = cluster.kvctl(&["backup", "undo", &push]);
+    assert_eq!(incomplete.status.code(), Some(2));
+    assert!(String::from_utf8_lossy(&incomplete.stderr).contains("was copied or renamed"));
+    cluster.kvctl_ok(&["backup", "undo", &push, &rename]);
+    assert_eq!(redis.run("LRANGE a 0 -1;EXISTS b"), "[good], 0");
+}

@@ -276,8 +276,12 @@ impl<Error> Replacing<'_, '_, Error> {
             Ok(()) => copies.run(call, database),
             Err(error) => return Ok(Replacement::none(error)),
         };
-        // A client's cache tracks only what a piece reads.
-        calls.extend(call.is_query().then(|| (database, Call::of("touch", &call.args[1..2]))));
+        if call.is_query() {
+            // A client's cache tracks only what a piece reads.
+            calls.push((database, Call::of("touch", &call.args[1..2])));
+        } else if !reply.is_error() {
+            calls.extend(transport::source_records(call, database));
+        }
         Ok(Replacement { calls, reply: Reply::Known(reply) })
     }
 }

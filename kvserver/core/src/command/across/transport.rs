@@ -82,6 +82,11 @@ pub fn place(args: &[Bytes]) -> Parsed<impl Update> {
 }
 
 impl Call {
+    /// Returns the key whose value has gone into another partition, if this call records one.
+    pub fn copied_key(&self) -> Option<&Bytes> {
+        (self.is_internal(Internal::Fetch) && self.args.len() == 2).then(|| &self.args[1])
+    }
+
     /// Returns the client's command for which this call stands in a log.
     pub fn origin(&self) -> &'static Spec {
         let placed = self.is_internal(Internal::Place).then(|| Spec::named(&self.args[2]));
@@ -96,6 +101,11 @@ pub(super) fn fetches(call: &Call, database: u8, bytes_max: u64) -> Vec<Located>
     let mut sizes = BTreeMap::from_iter(named.map(|key| (key, None)));
     sizes.extend(call.value_keys().map(|key| ((database, key), Some(bytes_max))));
     sizes.into_iter().map(|((index, key), size)| (index, fetch_of(key, size))).collect()
+}
+
+/// Returns the calls that record a write's sources in their logs; see [`Call::copied_key`].
+pub(super) fn source_records(call: &Call, database: u8) -> impl Iterator<Item = Located> {
+    call.value_keys().map(move |key| (database, fetch_of(key, None)))
 }
 
 fn fetch_of(key: &[u8], bytes_max: Option<u64>) -> Call {

@@ -102,7 +102,7 @@ impl Undo {
                 && (self.patterns.is_empty() || self.patterns.iter().any(matches))
                 && !key.name.starts_with(TEMPORARY_PREFIX.as_bytes())
         };
-        let mut doubts = Doubts::default();
+        let (mut doubts, mut copied_keys) = (Doubts::default(), Vec::new());
         for start in omissions::starts(&omissions, &lineage) {
             let (dir, format) = (staging.dir(), cluster.format);
             let mut forks = vec![on_large_stack(cluster.server, |replayer| {
@@ -116,10 +116,23 @@ impl Undo {
                 let result = self.undo_in(&mut *fork, &mut feed, &mut repairer, &matches);
                 result.context("the undo is not complete")?;
                 add(&mut doubts, fork.take_doubts());
+                copied_keys.extend(fork.take_copied_keys());
                 forks.extend(fork.take_children()?);
             }
         }
-        Ok(self.report(line, &repairer.totals, &doubts))
+        let code = self.report(line, &repairer.totals, &doubts);
+        for Key { database, name } in &copied_keys {
+            line.warn(format_args!(
+                "{} of database {database} was copied or renamed",
+                excerpt(name)
+            ));
+        }
+        ensure!(
+            copied_keys.is_empty(),
+            "the undo does not repair what later writes have made of these keys in other \
+             partitions; name those writes too, or get the old values with `kvctl backup restore`"
+        );
+        Ok(code)
     }
 
     /// Returns once the histories are equal, or the group has split.
