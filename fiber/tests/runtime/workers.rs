@@ -31,11 +31,11 @@ fn work_spawned_on_one_worker_is_shared_with_the_other() {
             .map(|_| {
                 let places = Arc::clone(&places);
                 squall_fiber::spawn(move || {
-                    // Until two threads were seen, or a limit is reached.
+                    // Until both workers were seen. A stalled worker changes its thread.
                     for _ in 0..10_000 {
                         compute();
                         let mut places = places.lock().unwrap();
-                        places.insert(kernel_thread());
+                        places.extend(worker_index());
                         if places.len() > 1 {
                             break;
                         }
