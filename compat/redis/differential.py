@@ -71,8 +71,7 @@ READERS = {
 
 def can_cross(command: Command) -> bool:
     """Whether a divided database runs the command with keys of any slots."""
-    is_for_scripts = command[0].startswith(("EVAL", "FCALL", "SCRIPT", "FUNCTION"))
-    return not (is_for_scripts or can_block(command) or command[0] == "SWAPDB")
+    return command[0] not in ("SWAPDB", "SCRIPT", "FUNCTION")
 
 
 def blocked_clients(connection: Connection) -> int:
@@ -147,10 +146,11 @@ class Round(contextlib.ExitStack):
             self.command: 160,
             self.pipeline: 6,
             self.transaction: 12,
-            self.script: 0 if is_divided else 12,
+            self.script: 12,
             self.watch: 3,
             self.restore_type: 10,
             self.bulk: 2,
+            # Across partitions, clients that one request wakes are served in any order.
             self.block: 0 if is_divided else 1,
         }
         while self.steps < steps:

@@ -279,6 +279,14 @@ impl Catalog {
         }
     }
 
+    /// Changes the catalog as an `EVAL` of `text` would, which has compiled elsewhere.
+    #[doc(hidden)]
+    pub fn record_use(&mut self, text: &[u8]) {
+        if let Ok(script) = Script::new(text) {
+            self.scripts.touch(&script);
+        }
+    }
+
     /// Returns the text of the loaded script with this digest, in any case.
     pub fn script_text(&self, digest: &[u8]) -> Option<&Bytes> {
         self.scripts.get(digest).map(|script| &script.source.text)

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
+use squall_hook::Builder;
 use squall_kvserver_frontend::IsWanted;
 
 /// How often the waiting task checks whether its client has left.
@@ -42,5 +43,25 @@ pub(super) fn in_parallel<T: Send, R: Send>(
         }
         let joined = tasks.into_iter().map(|task| task.join().expect("a request does not panic"));
         joined.chain([of_last]).collect()
+    })
+}
+
+/// Runs `work` on a task with a larger stack, and passes on whether it is wanted.
+pub(super) fn with_stack<R: Send>(
+    stack_bytes: usize,
+    is_wanted: IsWanted,
+    work: impl FnOnce(IsWanted) -> R + Send,
+) -> R {
+    let is_abandoned = &AtomicBool::new(false);
+    squall_hook::scope(|scope| {
+        let (running, ended) = mpsc::channel::<()>();
+        let task = Builder::new().stack_bytes(stack_bytes).spawn_scoped(scope, move || {
+            let _running = running;
+            work(&|| !is_abandoned.load(Relaxed))
+        });
+        while ended.recv_timeout(WANTED_POLL) == Err(RecvTimeoutError::Timeout) {
+            is_abandoned.fetch_or(!is_wanted(), Relaxed);
+        }
+        task.join().expect("a request does not panic")
     })
 }

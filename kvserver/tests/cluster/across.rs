@@ -6,7 +6,7 @@ use std::thread;
 use crate::blocking::block;
 use crate::harness::{Cluster, Redis, eventually, free_ports};
 
-fn start() -> Cluster {
+pub fn start() -> Cluster {
     Cluster::start(&["partitions=4"])
 }
 
@@ -87,6 +87,7 @@ fn values_travel_with_their_events_and_up_to_a_limit() {
         redis.call(&["RPUSH", "a", &"x".repeat(100_000), "y"]);
     }
     assert!(redis.run("RENAME a b").contains("would copy more than"));
+    assert!(exec(redis, "RENAME a b;DEL a").starts_with("ERR the command would copy"));
     assert_eq!(redis.run("RPOPLPUSH a b;LLEN a;LLEN b"), "y, 39, 1");
 }
 
@@ -163,15 +164,18 @@ fn cluster_port_and_an_unfinished_upgrade_keep_the_rules_of_redis_cluster() {
     let settings = ["partitions=4", &format!("node0clusterport={port}"), "feature_level_max=6"];
     let mut cluster = Cluster::prepare_to_grow(1, 1, &settings);
     let count_refusals = |mut redis: Redis| {
-        let replies = redis.run("MSET a 1 b 1;MGET b f;MULTI;GET a;GET b;EXEC;FLUSHDB;KEYS *");
+        let replies = redis.run(
+            "BLPOP a b 0.01;EVAL \"redis.call('get', 'f')\" 1 b;EVAL return 2 a b;\
+             MSET a 1 b 1;MGET b f;MULTI;GET a;GET b;EXEC;FLUSHDB;KEYS *",
+        );
         assert!(replies.ends_with("OK, []"), "{replies}");
         replies.matches("CROSSSLOT").count()
     };
     cluster.start_all();
-    assert_eq!(count_refusals(cluster.redis(1)), 3);
+    assert_eq!(count_refusals(cluster.redis(1)), 6);
     cluster.kill_all();
     cluster.write_config_of(1, &settings[..2]);
     cluster.start_all();
     eventually("the level rises", || (count_refusals(cluster.redis(1)) == 0).then_some(()));
-    assert_eq!(count_refusals(Redis::connect(([127, 0, 0, 1], port).into()).unwrap()), 3);
+    assert_eq!(count_refusals(Redis::connect(([127, 0, 0, 1], port).into()).unwrap()), 6);
 }

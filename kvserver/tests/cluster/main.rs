@@ -7,6 +7,8 @@
 mod harness;
 
 mod across;
+mod across_scripts;
+mod across_waits;
 mod addresses;
 mod admin_port;
 mod archive;

@@ -3,9 +3,7 @@
 use std::fs;
 
 use squall_test_support::list_append::Operation::{Append, Read};
-use squall_test_support::list_append::{
-    ACROSS_PARTITIONS, Command, Connection, Form, Generator, Reply,
-};
+use squall_test_support::list_append::{Command, Connection, Form, Generator, Reply};
 
 use crate::harness::list_load::ListLoad;
 use crate::harness::{Cluster, Redis};
@@ -22,29 +20,29 @@ fn start(settings: &[&str]) -> Cluster {
     cluster
 }
 
-/// Sends all forms, of which `expected` must succeed. Each node is killed, and so each leader.
-fn check_through_kills(mut cluster: Cluster, expected: &[Form]) {
+/// Each node is killed, and so each leader.
+fn check_through_kills(mut cluster: Cluster) {
     let mut load = ListLoad::start(&cluster, Form::ALL);
-    load.wait_for_successes(expected, SUCCESSES);
+    load.wait_for_successes(Form::ALL, SUCCESSES);
     for id in cluster.ids() {
         cluster.kill_node(id);
-        load.wait_for_successes(expected, SUCCESSES);
+        load.wait_for_successes(Form::ALL, SUCCESSES);
         cluster.start_node(id);
     }
-    load.wait_for_successes(expected, SUCCESSES);
+    load.wait_for_successes(Form::ALL, SUCCESSES);
     load.check(&cluster);
 }
 
 #[test]
 fn whole_database_is_serializable_through_kills() {
-    check_through_kills(start(&[]), Form::ALL);
+    check_through_kills(start(&[]));
 }
 
 #[test]
 fn divided_database_is_serializable_through_kills() {
     let cluster = start(&[]);
     cluster.split("0", "4");
-    check_through_kills(cluster, ACROSS_PARTITIONS);
+    check_through_kills(cluster);
 }
 
 #[test]

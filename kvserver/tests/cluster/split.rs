@@ -104,13 +104,14 @@ fn waiting_watching_and_listening_clients_live_through_a_split() {
     let mut reader = cluster.redis(3);
     assert_eq!(reader.run(&format!("CLIENT TRACKING ON REDIRECT {id};GET cached")), "OK, 1");
 
+    cluster.redis(3).run("MULTI;GET a;NEXTID;EXEC");
     let refused = cluster.kvctl(&["database", "split", "0", "--into", "4"]);
     let message = String::from_utf8_lossy(&refused.stderr);
-    assert!(message.contains("node 3 ran BLPOP with keys of several slots"), "{refused:?}");
+    assert!(message.contains("node 3 ran EXEC with data beyond this database"), "{refused:?}");
     assert_eq!((refused.status.code(), cluster.groups_on_disk(1)), (Some(2), [].into()));
     cluster.kvctl_ok(&["database", "split", "0", "--into", "4", "--force"]);
 
-    assert_eq!(across.next(), "CROSSSLOT Keys in request don't hash to the same slot");
+    assert_eq!([writer.run("RPUSH b x"), across.next()], ["1", "[b x]"]);
     assert_eq!(
         writer.run("RPUSH queue job;SET changed 2;SET later 1;SET cached 2"),
         "1, OK, OK, OK"

@@ -32,13 +32,13 @@ fn fill(redis: &mut Redis, prefix: &str, count: usize, value: &str) -> Vec<Reply
 fn commands_that_cannot_be_divided_are_refused_and_nothing_runs() {
     let cluster = start();
     let redis = &mut cluster.redis(2);
-    assert_eq!(redis.run("BLPOP c d 0"), CROSS_SLOT, "also as the first command of a new cluster");
-    assert_eq!(redis.run("MSET a 2 b 1;SWAPDB 0 1"), format!("OK, {CROSS_DATABASE}"));
-    assert_eq!(exec(redis, "INCR a;EVAL return(1) 1 b"), CROSS_SLOT);
+    assert_eq!(redis.run("SWAPDB 0 1"), CROSS_DATABASE, "also as a new cluster's first command");
+    assert_eq!(redis.run("MSET a 2 b 1"), "OK");
+    assert_eq!(exec(redis, "INCR a;SWAPDB 0 1"), CROSS_DATABASE);
     assert_eq!(redis.run("SORT c STORE store ALPHA"), CROSS_SLOT);
 
-    let hidden = "redis.call('incr', KEYS[1]); redis.pcall('incr', 'b'); return 'done'";
-    assert_eq!(eval(redis, hidden, &["a"]), CROSS_SLOT);
+    let hidden = "redis.call('incr', KEYS[1]); redis.pcall('swapdb', 0, 1); return 'done'";
+    assert_eq!(eval(redis, hidden, &["a"]), CROSS_DATABASE);
     assert_eq!(redis.run("GET a;GET b"), "2, 1");
     for key in ["a", "b", "c", "d"] {
         let undeclared =

@@ -46,7 +46,7 @@ fn figures_are_sums_and_tools_reach_every_group() {
     assert_eq!(http_get(cluster.admin_address(1), "/readyz").unwrap().0, 200);
     assert_eq!(http_get(cluster.admin_address(1), "/livez").unwrap().0, 200);
 
-    assert!(cluster.redis(1).run("BLPOP a b 0").contains("CROSSSLOT"));
+    assert!(cluster.redis(1).run("MGET a b;MULTI;GET a;NEXTID;EXEC").contains("CROSSSLOT"));
     for (start, expected) in [
         ("squall_keys ", KEYS),
         ("squall_partition_keys{", KEYS),

@@ -24,7 +24,7 @@ pub fn figure(cluster: &Cluster, id: u64, name: &str) -> Option<u64> {
     info.lines().find_map(|line| line.strip_prefix(&format!("tier_{name}:"))?.parse().ok())
 }
 
-fn wait_until_cold(cluster: &Cluster, id: u64) {
+pub fn wait_until_cold(cluster: &Cluster, id: u64) {
     eventually("all values are cold", || {
         (figure(cluster, id, "hot_bytes")? == 0 && figure(cluster, id, "cold_bytes")? > 0)
             .then_some(())

@@ -7,7 +7,7 @@ use crate::harness::{Cluster, Redis};
 const EVERYTHING: &str = "[message __redis__:invalidate nil]";
 
 /// Returns a tracking connection, and the one that receives its invalidations.
-fn track(cluster: &Cluster, node: u64, options: &str) -> (Redis, Redis) {
+pub fn track(cluster: &Cluster, node: u64, options: &str) -> (Redis, Redis) {
     let (mut reader, mut receiver) = (cluster.redis(node), cluster.redis(node));
     let id = receiver.run("CLIENT ID");
     receiver.run("SUBSCRIBE __redis__:invalidate");

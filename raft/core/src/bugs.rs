@@ -293,6 +293,22 @@ bugs! {
     FinishNeedsNothing = "finish-needs-nothing",
     /// A restore may lack both a piece and its outbox.
     ForgetNeedsNothing = "forget-needs-nothing",
+    /// A script across partitions commits a run that has read keys before it had their locks.
+    ScriptKeepsUnlockedRun = "script-keeps-unlocked-run",
+    /// The repeated run of a script across partitions finds the writes of the first in its drafts.
+    RetryKeepsDraft = "retry-keeps-draft",
+    /// The commands before a script that leaves its partition stay, and then run again.
+    StrayedTransactionKept = "strayed-transaction-kept",
+    /// A woken client that takes nothing from a key wakes no other.
+    WakeNotPassedOn = "wake-not-passed-on",
+    /// A blocked client is served although a transaction has locked one of its keys.
+    WaiterIgnoresLock = "waiter-ignores-lock",
+    /// A key expires between a transaction's draft and its piece.
+    LockedKeyExpires = "locked-key-expires",
+    /// A piece runs at its partition's time, and not at the transaction's.
+    PieceAtOwnTime = "piece-at-own-time",
+    /// A script across partitions runs with the users that its node has seen first.
+    StageKeepsUsers = "stage-keeps-users",
 }
 
 /// Returns whether the bug is active.

@@ -10,7 +10,8 @@ use super::budget::Budget;
 use super::prelude::*;
 use super::refusal::value_too_long;
 use super::{
-    Batch, Blocking, Call, Caller, REPEATED_BYTES_MAX, Random, ScriptObserver, Seal, Unlogged, flag,
+    Batch, Blocking, Call, Caller, Obstacle, REPEATED_BYTES_MAX, Random, ScriptObserver, Seal,
+    Unlogged, flag,
 };
 use crate::store::types::Typed;
 use crate::store::users::User;
@@ -136,8 +137,10 @@ pub struct Writer<'a> {
     pub(crate) trial_steps: Option<u64>,
     /// The last script has used up its `trial_steps`, and was undone.
     pub(crate) has_failed_trial: bool,
-    /// A script has met a locked key, and was undone.
-    pub(crate) has_met_lock: bool,
+    /// See [`Batch::may_cross`].
+    pub(crate) may_cross: bool,
+    /// What a script has met. It was undone, with its transaction.
+    pub(crate) obstacle: Option<Obstacle>,
     /// `Some` outside the log, where nothing may change.
     pub(crate) unlogged: Option<Unlogged>,
 
@@ -167,7 +170,8 @@ impl<'a> Writer<'a> {
             observer: None,
             trial_steps: None,
             has_failed_trial: false,
-            has_met_lock: false,
+            may_cross: false,
+            obstacle: None,
             unlogged: None,
             seal: None,
         }
@@ -190,6 +194,7 @@ impl<'a> Writer<'a> {
         self.tracks_reads = caller.is_some_and(|caller| caller.tracks_reads);
         self.observer = observer;
         self.trial_steps = batch.trial_steps;
+        self.may_cross = batch.may_cross;
     }
 
     /// Whether `call` names a script that another partition may have, so that its node must look.

@@ -119,6 +119,10 @@ flags! {
     /// Treats each key by itself, so partitions can each run it on theirs. Its reply is an array
     /// with an item for each key, a count, or a status.
     SEPARABLE;
+    /// Removes all keys of its databases.
+    FLUSHES;
+    /// May reply with the version of a key, or with the revision.
+    VERSIONS;
 
     // Kinds of commands.
 

@@ -5,6 +5,8 @@
 //! because released nodes store and send these. All other code uses
 //! [`BatchOutcome`](crate::state_machine::BatchOutcome).
 
+use squall_api::partitions::DATABASES;
+
 use super::prelude::*;
 use super::{Call, NeedsLog};
 
@@ -19,6 +21,8 @@ const ELSEWHERE: &str = "CROSSSLOT Script attempted to access a key that it has 
 const MOVED: i64 = 1;
 const UNKNOWN_SCRIPT: i64 = 2;
 const LOCKED: i64 = 3;
+/// Plus the database in the bits from 16 on, and the slot below them.
+const STRAYED: i64 = 1 << 24;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Marker {
@@ -29,6 +33,7 @@ pub(crate) enum Marker {
     Moved,
     UnknownScript,
     Locked,
+    Strayed(Place),
     /// The call was a [placeholder](Call::placeholder).
     Placeholder,
     /// A script without declared keys was undone, because another partition has its first key.
@@ -48,6 +53,9 @@ impl Marker {
             Marker::Pending => Frame::Push(Vec::new()),
             Marker::Moved => Frame::Push(vec![MOVED.into()]),
             Marker::Locked => Frame::Push(vec![LOCKED.into()]),
+            Marker::Strayed(Place { database, slot }) => {
+                Frame::Push(vec![(STRAYED | i64::from(database) << 16 | i64::from(slot)).into()])
+            }
             Marker::UnknownScript => Frame::Push(vec![UNKNOWN_SCRIPT.into()]),
             Marker::NeedsLog(NeedsLog::Writes) => Frame::error(NEEDS_LOG_TO_WRITE),
             Marker::NeedsLog(NeedsLog::LoadsScript) => Frame::error(NEEDS_LOG_TO_LOAD),
@@ -67,6 +75,10 @@ impl Marker {
                 [Frame::Integer(MOVED)] => Some(Marker::Moved),
                 [Frame::Integer(LOCKED)] => Some(Marker::Locked),
                 [Frame::Integer(UNKNOWN_SCRIPT)] => Some(Marker::UnknownScript),
+                [Frame::Integer(packed @ STRAYED..)] => {
+                    let database = (packed >> 16) as u8 % DATABASES;
+                    Some(Marker::Strayed(Place { database, slot: packed as u16 }))
+                }
                 _ => None,
             },
             Frame::Error(text) => Self::decode_error(text),

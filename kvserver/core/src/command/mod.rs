@@ -67,7 +67,8 @@ mod users;
 mod values;
 
 pub use across::{
-    Composite, Confirmation, Demand, DraftRequest, Finding, Located, Replacement, Setup, Stamp,
+    Awaited, Composite, Confirmation, Demand, DraftRequest, Drafting, Finding, Listener, Located,
+    Performance, Replacement, Scene, Setup, Stage, Stamp,
 };
 pub use batch::{Batch, Caller, Owner, Waiting};
 pub(crate) use blocking::{Blocking, Wait};
@@ -95,6 +96,7 @@ pub(crate) use receipt::{attach_delivery_mode, attach_receipt};
 pub use receipt::{detach_delivery_mode, detach_receipt};
 pub use refusal::{Refusal, refusal_reply};
 pub use script::is_step_limit_error;
+pub(crate) use script_host::Obstacle;
 use script_host::ScriptCost;
 pub use script_host::ScriptObserver;
 pub use shortage::Shortage;

@@ -8,7 +8,7 @@ use squall_api::partitions::{DatabaseSet, Partition, SLOTS, Scope, hash_tag, key
 use super::keyspace::revision::Subject;
 use super::keyspace::{slots, sort};
 use super::prelude::*;
-use super::{Batch, Call, Search, flag, transaction};
+use super::{Batch, Call, Place, Search, flag, transaction};
 use crate::store::Placement;
 
 /// What a command uses: the action `reach` of its row.
@@ -92,6 +92,7 @@ pub struct Footprint {
     span: Option<(u16, u16)>,
     pub needs_base: bool,
     pub changes_shared: bool,
+    swaps_databases: bool,
 }
 
 impl Footprint {
@@ -133,6 +134,7 @@ impl Footprint {
                 self.add_databases(options.filter_map(|pair| index_of(&pair[1])));
             }
             Reach::Swap => {
+                self.swaps_databases = true;
                 self.add_databases(args[1..].iter().filter_map(index_of));
                 self.add_whole(DatabaseSet::NONE);
             }
@@ -204,6 +206,16 @@ impl Footprint {
 
     pub fn lowest_slot(&self) -> u16 {
         self.span.map_or(0, |(lowest, _)| lowest)
+    }
+
+    /// Returns its lowest slot in its first database, or else in the `selected` one.
+    pub fn first_place(&self, selected: u8) -> Place {
+        Place { database: self.databases.first().unwrap_or(selected), slot: self.lowest_slot() }
+    }
+
+    /// Whether a transaction across partitions can run its calls.
+    pub fn can_cross(&self) -> bool {
+        !(self.needs_base || self.changes_shared || self.swaps_databases)
     }
 
     /// Whether `partition` has all of it.

@@ -4,9 +4,9 @@
 use squall_raft_core::bugs::{Bug, planted};
 use squall_script::{Engine, Limits, Run};
 
-use super::panics;
 use super::prelude::*;
 use super::script_host::{NOT_ALLOWED, StoreHost};
+use super::{Drafting, panics};
 use crate::host::planted_wall_clock;
 
 /// `EVAL script numkeys key ...`, and likewise the other commands that run a script.
@@ -14,15 +14,23 @@ const KEY_COUNT_AT: usize = 2;
 
 /// The commands that run or change scripts.
 pub fn execute(args: &[Bytes]) -> Parsed<impl Update> {
-    Ok(move |db: &mut Writer| {
-        let engine = db.engine.take().ok_or(NOT_ALLOWED)?;
-        let reply = execute_on(engine, db, args);
-        db.engine = Some(engine);
-        Ok(reply)
-    })
+    Ok(move |db: &mut Writer| Ok(run(db, args, None)))
 }
 
-fn execute_on(engine: &mut Engine, db: &mut Writer, args: &[Bytes]) -> Frame {
+/// With `drafts`, the script's calls run there.
+pub(super) fn run(db: &mut Writer, args: &[Bytes], drafts: Option<&mut dyn Drafting>) -> Frame {
+    let Some(engine) = db.engine.take() else { return NOT_ALLOWED };
+    let reply = run_on(engine, db, args, drafts);
+    db.engine = Some(engine);
+    reply
+}
+
+fn run_on(
+    engine: &mut Engine,
+    db: &mut Writer,
+    args: &[Bytes],
+    drafts: Option<&mut dyn Drafting>,
+) -> Frame {
     let steps_max = db.store.settings.get(Setting::ScriptStepsMax);
     // `FUNCTION` changes libraries and has no trial: it gets all steps at once.
     let trial_steps =
@@ -40,7 +48,7 @@ fn execute_on(engine: &mut Engine, db: &mut Writer, args: &[Bytes]) -> Frame {
     let mut scripts = core::mem::take(&mut db.store.scripts);
     let earlier_reads = db.store.tracked_reads.len();
     db.store.begin();
-    let mut host = StoreHost::new(db, declared_keys(args));
+    let mut host = StoreHost::new(db, declared_keys(args), drafts);
     let reply = match panics::catch(|| engine.execute(&mut scripts, &mut host, run, args)) {
         Ok(reply) => reply,
         Err(panic) => {

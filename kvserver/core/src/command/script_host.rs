@@ -9,7 +9,8 @@ use squall_script::Host;
 use super::acl::Denial;
 use super::prelude::*;
 use super::{
-    Call, Caller, Footprint, Group, Local, Marker, Place, Random, Slots, Spec, flag, size_cost,
+    Call, Caller, Drafting, Footprint, Group, Local, Marker, Place, Random, Reach, Slots, Spec,
+    flag, size_cost,
 };
 use crate::store::Store;
 use crate::store::users::Edition;
@@ -21,7 +22,7 @@ const ELEMENT_STEPS: usize = 8;
 pub(super) const NOT_ALLOWED: Frame =
     Frame::error("ERR This Redis command is not allowed from script");
 /// No client sees it: the batch stops instead.
-const LOCKED: Frame = Frame::error("ERR a key is locked");
+const INTERRUPTED: Frame = Frame::error("ERR the script must run again");
 const UNKNOWN_COMMAND: Frame = Frame::error("ERR Unknown Redis command called from script");
 const WRONG_ARITY: Frame =
     Frame::error("ERR Wrong number of args calling Redis command from script");
@@ -79,9 +80,19 @@ impl ScriptCost {
     }
 }
 
+/// Why a script cannot continue in its partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Obstacle {
+    Lock,
+    /// A call needs another partition. This is the first place that the call uses.
+    Border(Place),
+}
+
 /// The store during one run of a script.
-pub(super) struct StoreHost<'a, 'b> {
+pub(super) struct StoreHost<'a, 'b, 'd> {
     db: &'a mut Writer<'b>,
+    /// Present on a stage, whose store has no keys; see `across/stage.rs`.
+    drafts: Option<&'d mut dyn Drafting>,
     /// The writer's random numbers at the start, for a rollback.
     first_random: Random,
     /// The error for growth, if the user was beyond its quota at the start.
@@ -97,8 +108,12 @@ pub(super) struct StoreHost<'a, 'b> {
     misplaced: Option<Frame>,
 }
 
-impl<'a, 'b> StoreHost<'a, 'b> {
-    pub fn new(db: &'a mut Writer<'b>, declared_keys: &[Bytes]) -> Self {
+impl<'a, 'b, 'd> StoreHost<'a, 'b, 'd> {
+    pub fn new(
+        db: &'a mut Writer<'b>,
+        declared_keys: &[Bytes],
+        drafts: Option<&'d mut dyn Drafting>,
+    ) -> Self {
         let mut footprint = Footprint::default();
         for key in declared_keys {
             footprint.add_key(db.store.selected_index() as u8, key);
@@ -112,6 +127,7 @@ impl<'a, 'b> StoreHost<'a, 'b> {
             has_written: false,
             steps: 0,
             db,
+            drafts,
         }
     }
 
@@ -128,6 +144,7 @@ impl<'a, 'b> StoreHost<'a, 'b> {
             }
             let database = self.footprint.databases.first().unwrap_or(0);
             if let Some(observer) = self.db.observer
+                && !(self.db.may_cross && self.footprint.can_cross())
                 && (self.footprint.slots == Slots::Several || self.footprint.leaves(database))
             {
                 observer.crossed(&self.footprint);
@@ -142,6 +159,9 @@ impl<'a, 'b> StoreHost<'a, 'b> {
     fn check_reach(&mut self, call: &Call) -> Parsed<()> {
         let is_first = self.footprint == Footprint::default();
         self.footprint.add(call, &mut (self.db.store.selected_index() as u8));
+        if self.db.may_cross {
+            return self.check_border(call);
+        }
         let Footprint { databases, slots, .. } = self.footprint;
         if self.misplaced.is_none() && self.footprint.fits(&self.db.store.placement.partition) {
             return Ok(());
@@ -157,14 +177,30 @@ impl<'a, 'b> StoreHost<'a, 'b> {
         Err(self.misplaced.get_or_insert(reply).clone())
     }
 
+    fn check_border(&mut self, call: &Call) -> Parsed<()> {
+        if self.footprint.lies_in(&self.db.store.placement.partition) {
+            return Ok(());
+        }
+        let selected = self.db.store.selected_index() as u8;
+        let place = Footprint::of([call], selected).first_place(selected);
+        self.db.obstacle = Some(Obstacle::Border(place));
+        Err(self.interrupt())
+    }
+
+    /// Ends the script for good: unlike an error, the end of the steps cannot be caught.
+    fn interrupt(&mut self) -> Frame {
+        self.steps = usize::MAX;
+        self.misplaced.insert(INTERRUPTED).clone()
+    }
+
     /// Ends the script before a call that must wait. The request then runs again.
     fn check_locks(&mut self, call: &Call) -> Parsed<()> {
         let store = &self.db.store;
         if !store.locks().stop(call, store.selected_index() as u8) {
             return Ok(());
         }
-        (self.steps, self.db.has_met_lock) = (usize::MAX, true);
-        Err(self.misplaced.insert(LOCKED).clone())
+        self.db.obstacle = Some(Obstacle::Lock);
+        Err(self.interrupt())
     }
 
     /// Replicas of an earlier release do not know the commands of a later feature level.
@@ -243,6 +279,16 @@ impl<'a, 'b> StoreHost<'a, 'b> {
         self.db.check_growth()
     }
 
+    #[inline]
+    fn reply_to(&mut self, call: &Call) -> Option<Frame> {
+        let drafts = self.drafts.as_mut().filter(|_| call.spec.action.reach != Reach::Select);
+        let Some(drafts) = drafts else { return Some(call.run(self.db)) };
+        match self.db.check_writable(call).and_then(|()| call.check()) {
+            Ok(()) => drafts.run((self.db.store.selected_index() as u8, call), self.db.protocol),
+            Err(error) => Some(error),
+        }
+    }
+
     /// Runs an admitted call, and charges for it.
     fn run_call(&mut self, call: &Call) -> Frame {
         self.steps += ELEMENT_STEPS * call.spec.action.script_cost.elements(self.db.read(), call);
@@ -250,7 +296,7 @@ impl<'a, 'b> StoreHost<'a, 'b> {
         let bytes_before = self.db.store.bytes();
         // The work so far is that of other commands.
         self.db.store.work.take();
-        let reply = call.run(self.db);
+        let Some(reply) = self.reply_to(call) else { return self.interrupt() };
         if self.db.needs_log().is_some() {
             // Unlike an error, the end of the steps cannot be caught.
             self.steps = usize::MAX;
@@ -271,7 +317,7 @@ impl<'a, 'b> StoreHost<'a, 'b> {
     }
 }
 
-impl Host for StoreHost<'_, '_> {
+impl Host for StoreHost<'_, '_, '_> {
     fn call(&mut self, args: Vec<Bytes>, protocol: Protocol, read_only: bool) -> Frame {
         self.steps += CALL_STEPS + ELEMENT_STEPS * size_cost(&args);
         let spec = Spec::of(&args).ok().filter(|spec| self.knows(spec));
@@ -326,6 +372,9 @@ impl Host for StoreHost<'_, '_> {
     fn roll_back(&mut self) {
         if !planted(Bug::StoppedScriptKeepsWrites) {
             self.db.store.roll_back();
+        }
+        if let Some(drafts) = &mut self.drafts {
+            drafts.roll_back();
         }
         self.db.random = self.first_random;
         self.has_written = false;

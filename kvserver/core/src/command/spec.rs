@@ -164,7 +164,7 @@ mod tests {
         (4, (312, 861940160)),
         (5, (28, 56820433)),
         (6, (112, 3661279400)),
-        (7, (11, 3275780313)),
+        (7, (15, 20228513)),
     ];
 
     #[test]
@@ -213,6 +213,10 @@ mod tests {
             Fetch,
             Place,
             Drafted,
+            ScriptStep,
+            Brief,
+            Remember,
+            Listen,
         ] {
             assert_eq!(command.spec().name, format!("{command:?}").to_lowercase());
         }

@@ -588,11 +588,11 @@ pub(super) static COMMANDS: &[Spec] = table! {
         => "sha1 numkeys [key ...] [arg ...]" "Runs a loaded script that only reads.";
     10 @1 "excad" 3 "string" [WRITE FAST] [one(1, POP)] write(version::excad)
         => "key version" "Deletes a key if it has this version.";
-    11 @1 "excas" 4 "string" [WRITE DENYOOM FAST] [one(1, SWAP)] write(version::excas)
+    11 @1 "excas" 4 "string" [WRITE DENYOOM FAST VERSIONS] [one(1, SWAP)] write(version::excas)
         => "key value version" "Sets a string if it has this version.";
     145 @4 "exec" 1 "transactions" [NOSCRIPT IMMEDIATE] [] local(Exec)
         => "" "Runs the queued commands as one.";
-    12 @1 "exget" 2 "string" [READONLY FAST] [one(1, GET)] read(version::exget)
+    12 @1 "exget" 2 "string" [READONLY FAST VERSIONS] [one(1, GET)] read(version::exget)
         => "key" "Reads a string and its version.";
     13 @1 "exists" -2 "generic" [READONLY FAST NO_TOUCH NO_VALUES SEPARABLE] [many(1, -1, 1, PEEK)]
         read(key::exists)
@@ -606,7 +606,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
         => "key" "Reads when a key expires, in seconds.";
     490 @6 "export" -2 "server" [ADMIN NOSCRIPT NO_MULTI REVEALS] [] acl(AllKeys) local(Export)
         => "<CHANGES|RESUME revision|CHECKS|GROUPS list>" "Serves `kvctl export --to`.";
-    17 @1 "exset" -3 "string" [WRITE DENYOOM FAST] [one(1, SWAP)] write(string::exset)
+    17 @1 "exset" -3 "string" [WRITE DENYOOM FAST VERSIONS] [one(1, SWAP)] write(string::exset)
         => "key value [NX|XX] [VER version] [WITHVERSION] [EX seconds|PX ms|EXAT time|PXAT \
             time-ms|KEEPTTL]" "Sets a string, with versions.";
     473 @6 "failover" -1 "server" [ADMIN NOSCRIPT] [] local(Failover)
@@ -616,10 +616,10 @@ pub(super) static COMMANDS: &[Spec] = table! {
     147 @4 "fcall_ro" -3 "scripting" [READONLY NOSCRIPT LUA CALLS_FUNCTION] [counted(2, GET)]
         write(script::execute)
         => "function numkeys [key ...] [arg ...]" "Runs a function that only reads.";
-    18 @1 "flushall" -1 "server" [WRITE DANGEROUS] []
+    18 @1 "flushall" -1 "server" [WRITE DANGEROUS FLUSHES] []
         reach(Cluster(Merge::Same)) write(database::flush, Scope::All) cost(Fixed(4096))
         => "[ASYNC|SYNC]" "Empties all databases.";
-    19 @1 "flushdb" -1 "server" [WRITE DANGEROUS] []
+    19 @1 "flushdb" -1 "server" [WRITE DANGEROUS FLUSHES] []
         reach(Database(Merge::Same)) write(database::flush, Scope::Selected) cost(Fixed(4096))
         => "[ASYNC|SYNC]" "Empties the database.";
     148 @4 "function" -2 "scripting" [] [] => "" "Manages libraries of functions." {
@@ -940,7 +940,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
         => "" "Checks the encodings and the estimator.";
     247 @4 "ping" -1 "connection" [FAST SUBSCRIBED] [] read(server::ping) local(Ping)
         => "[message]" "Tests the connection.";
-    33 @1 "prefix" -2 "generic" [READONLY ALL_KEYS RANGE_OF_VALUES] []
+    33 @1 "prefix" -2 "generic" [READONLY ALL_KEYS RANGE_OF_VALUES VERSIONS] []
         reach(Database(Merge::Prefix)) acl(Prefix) read(range::prefix)
         => "prefix [FROM bound] [LIMIT count] [KEYSONLY] [WITHVERSIONS]"
         "Reads the keys with a prefix.";
@@ -976,7 +976,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
     36 @1 "randomkey" 1 "generic" [READONLY ALL_KEYS] []
         reach(Database(Merge::Random)) read(database::randomkey)
         => "" "Picks a key.";
-    37 @1 "range" -3 "generic" [READONLY ALL_KEYS RANGE_OF_VALUES] []
+    37 @1 "range" -3 "generic" [READONLY ALL_KEYS RANGE_OF_VALUES VERSIONS] []
         reach(Database(Merge::Range)) acl(Range) read(range::range)
         => "from to [REV] [LIMIT count] [KEYSONLY] [WITHVERSIONS]"
         "Reads keys in the order of their bytes.";
@@ -1005,7 +1005,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
         write(dump::restore) cost(PerByte { argument: 3, factor: 8 })
         => "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]"
             "As RESTORE. A Redis in cluster mode sends it for MIGRATE.";
-    38 @1 "revision" -1 "server" [READONLY FAST ARITY_WAS_EXACT] []
+    38 @1 "revision" -1 "server" [READONLY FAST ARITY_WAS_EXACT VERSIONS] []
         reach(Database(Merge::Revision)) read(revision::revision)
         => "[KEY key|PREFIX prefix|SLOT slot|PARTITIONS]" "Reads the number of the last change.";
     265 @4 "role" 1 "server" [NOSCRIPT FAST DANGEROUS CATCH_UP ACL_ADMIN] [] local(Role)
@@ -1208,8 +1208,8 @@ pub(super) static COMMANDS: &[Spec] = table! {
         local(Unsubscribe(Channel)) => "[channel ...]" "Leaves channels.";
     316 @4 "unwatch" 1 "transactions" [NOSCRIPT FAST ALLOW_BUSY] [] local(Unwatch)
         => "" "Forgets the watched keys.";
-    48 @1 "version" -2 "generic" [READONLY FAST NO_TOUCH NO_VALUES SEPARABLE] [many(1, -1, 1, PEEK)]
-        read(version::version)
+    48 @1 "version" -2 "generic" [READONLY FAST NO_TOUCH NO_VALUES SEPARABLE VERSIONS]
+        [many(1, -1, 1, PEEK)] read(version::version)
         => "key ..." "Reads the versions of keys.";
     317 @4 "wait" 3 "generic" [NOSCRIPT AWAITS_NODES ACL_CONNECTION] [] local(Wait)
         => "numreplicas timeout" "Counts the other nodes that have all writes.";
@@ -1410,6 +1410,10 @@ pub enum Internal {
     Fetch,
     Place,
     Drafted,
+    ScriptStep,
+    Brief,
+    Remember,
+    Listen,
 }
 
 impl Internal {
@@ -1445,4 +1449,8 @@ pub(super) static INTERNAL: &[Spec] = table! {
     557 @7 "fetch" -2 "server" [READONLY] [one(1, GET)] read(across::fetch) => "" "";
     558 @7 "place" -3 "server" [WRITE] [one(1, PUT)] write(across::place) => "" "";
     559 @7 "drafted" -1 "server" [ACROSS FAST] [] read(across::without_effect) => "" "";
+    560 @7 "scriptstep" 2 "server" [ACROSS LUA] [] write(across::misplaced_step) => "" "";
+    561 @7 "brief" 4 "server" [FAST] [] read(across::brief) => "" "";
+    562 @7 "remember" 2 "server" [] [] write(across::remember) => "" "";
+    563 @7 "listen" 3 "server" [FAST] [one(1, GET)] write(across::listen) => "" "";
 };

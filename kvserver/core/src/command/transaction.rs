@@ -218,14 +218,25 @@ pub(super) fn run(db: &mut Writer, call: &Call) -> Outcome {
     // A `SELECT` in here lasts until the end, and a script cannot be postponed.
     let selected = db.store.selected_index();
     let trial_steps = db.trial_steps.take();
+    // Only its run shows whether a script meets a lock, or leaves the partition.
+    let may_be_undone = db.may_cross && !db.store.placement.has_everything();
+    if may_be_undone {
+        db.store.begin();
+    }
     let mut replies = Vec::with_capacity(call.inner.len());
     for inner in paced(&call.inner) {
         let reply = run_inner(db, inner).unwrap_or_else(|error| error);
         let ends = planted(Bug::TransactionEndsAtError) && reply.is_error();
         replies.push(reply);
-        if ends {
+        if ends || db.obstacle.is_some() {
             break;
         }
+    }
+    if may_be_undone {
+        if db.obstacle.is_some() && !planted(Bug::StrayedTransactionKept) {
+            db.store.roll_back();
+        }
+        db.store.commit();
     }
     db.store.select(selected);
     db.trial_steps = trial_steps;

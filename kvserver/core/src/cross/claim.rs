@@ -32,6 +32,15 @@ impl KeySet {
         self.whole != DatabaseSet::NONE
     }
 
+    pub fn add(&mut self, other: Self) {
+        self.whole = self.whole.union(other.whole);
+        self.keys.extend(other.keys);
+    }
+
+    pub fn has(&self, member: &(u8, Bytes)) -> bool {
+        self.whole.includes(DatabaseSet::of(member.0)) || self.keys.contains(member)
+    }
+
     /// Describes its members for an operator.
     pub fn names(&self) -> impl Iterator<Item = String> {
         let whole = self.has_whole().then(|| format!("all keys of database {}", self.whole));

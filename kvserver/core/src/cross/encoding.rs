@@ -66,7 +66,7 @@ macro_rules! encoded_enum {
             }
 
             fn take(rest: &mut Bytes) -> Option<Self> {
-                match take_varint(rest)? {
+                match <u64 as Encoded>::take(rest)? {
                     $($number => Some(Self::$variant $({ $($field: Encoded::take(rest)?),* })?),)*
                     _ => None,
                 }
@@ -74,6 +74,7 @@ macro_rules! encoded_enum {
         }
     };
 }
+pub(crate) use encoded_enum;
 
 encoded_enum!(Step {
     0 => Lock { attempt, claim, lease_ms, if_locked, added_bytes, uses_values },
@@ -85,9 +86,9 @@ encoded_enum!(Step {
 });
 encoded_enum!(Verdict { 0 => Granted, 1 => Busy, 2 => Run, 3 => Committed, 4 => Gone });
 encoded_enum!(Mode { 0 => Read, 1 => Write });
-encoded_enum!(IfLocked { 0 => Fail, 1 => Wait });
+encoded_enum!(IfLocked { 0 => Fail, 1 => Wait, 2 => Overtake });
 encoded_enum!(Runner { 0 => ClientsNode, 1 => Home });
-encoded_struct!(Ack { verdict, position, time_ms, epoch });
+encoded_struct!(Ack { verdict, position, time_ms, epoch, is_full });
 encoded_struct!(AttemptId { nonce, home, epoch });
 encoded_struct!(Position { group, term, index });
 encoded_struct!(Claim { mode, keys });

@@ -87,10 +87,11 @@ impl Locks {
         self.by_database.iter().any(|database| database.any.writers > 0)
     }
 
-    /// Whether a transaction, such as a flush, has all keys of a database.
+    /// Returns the databases of which a transaction, such as a flush, has all keys.
     #[inline]
-    pub fn has_writer_of_all(&self) -> bool {
-        !self.is_empty() && self.by_database.iter().any(|database| database.whole.writers > 0)
+    pub fn wholly_written(&self) -> impl Iterator<Item = u8> {
+        let candidates = 0..if self.is_empty() { 0 } else { DATABASES };
+        candidates.filter(|database| self.of(*database).whole.writers > 0)
     }
 
     pub fn writers(&self) -> impl Iterator<Item = (AttemptId, &KeySet)> {
@@ -122,6 +123,20 @@ impl Locks {
         &self.by_attempt
     }
 
+    /// Adds `lock` to what the attempt has. Returns false, without effect, if another conflicts.
+    pub(super) fn grant(&mut self, attempt: AttemptId, mut lock: Lock) -> bool {
+        let earlier = self.extract(&attempt);
+        let is_free = !self.exclude(&lock.claim);
+        match earlier {
+            Some(earlier) if is_free => lock.claim.keys.add(earlier.claim.keys),
+            Some(earlier) => lock = earlier,
+            None if is_free => {}
+            None => return false,
+        }
+        self.insert(attempt, lock);
+        is_free
+    }
+
     pub(super) fn insert(&mut self, attempt: AttemptId, lock: Lock) {
         self.remove(&attempt);
         self.count(&lock.claim, 1);
@@ -130,8 +145,12 @@ impl Locks {
 
     /// Returns whether the attempt had a lock.
     pub(super) fn remove(&mut self, attempt: &AttemptId) -> bool {
+        self.extract(attempt).is_some()
+    }
+
+    fn extract(&mut self, attempt: &AttemptId) -> Option<Lock> {
         let removed = self.by_attempt.remove(attempt);
-        removed.inspect(|lock| self.count(&lock.claim, -1)).is_some()
+        removed.inspect(|lock| self.count(&lock.claim, -1))
     }
 
     fn count(&mut self, Claim { mode, keys }: &Claim, change: isize) {

@@ -17,7 +17,7 @@ mod step;
 mod tests;
 
 pub use self::claim::{Claim, KeySet, Mode};
-pub(crate) use self::encoding::{Encoded, encoded_struct};
+pub(crate) use self::encoding::{Encoded, encoded_enum, encoded_struct};
 pub use self::locks::Locks;
 pub use self::participant::{Outbox, Overdue, Participant};
 pub use self::step::{Ack, AttemptId, IfLocked, Position, Runner, Step, Verdict};

@@ -23,10 +23,15 @@
 //! attempt has not committed. Resolve raises the home's *epoch*, so that the attempt cannot get its
 //! lock there later. No decision depends on a clock: a wrong one only causes another attempt.
 //!
+//! **A script** finds keys as it runs, and adds them by further Locks. So its home need not be the
+//! lowest of its groups.
+//!
 //! **A read lock** only holds back writes, so that a read of several partitions gets its turn. The
 //! read itself checks that nothing has changed. So such a lock ends with its lease, without a home.
 //!
 //! **Needs** let a restore find stops in the logs between which no transaction is torn.
+//!
+//! `model/transactions.py` in this crate visits every state of a few small cases.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -36,7 +41,7 @@ use squall_api::partitions::GroupId;
 use squall_raft_core::bugs::{Bug, planted};
 
 use super::locks::{Lock, Locks};
-use super::{Ack, AttemptId, Claim, KeySet, Mode, Position, Step, Verdict};
+use super::{Ack, AttemptId, Claim, IfLocked, KeySet, Mode, Position, Step, Verdict};
 
 /// How long a node has for its Finishes and its Forget.
 const OUTBOX_LEASE_MS: u64 = 500;
@@ -74,6 +79,11 @@ impl Participant {
     /// Applies the step at `position` of this partition's log.
     pub fn step(&mut self, step: Step, position: Position, now_ms: u64) -> Ack {
         let verdict = match step {
+            Step::Lock { attempt, if_locked: IfLocked::Overtake, .. }
+                if !self.locks.has(&attempt) =>
+            {
+                Verdict::Gone
+            }
             Step::Lock { attempt, claim, lease_ms, .. } => {
                 let lock = Lock { claim, overdue_ms: now_ms.saturating_add(lease_ms) };
                 self.lock(attempt, lock, position.group)
@@ -92,19 +102,16 @@ impl Participant {
             Step::Resolve { attempt } => self.resolve(attempt),
         };
         self.needs.remove(&position.group);
-        Ack { verdict, position, time_ms: now_ms, epoch: self.epoch }
+        Ack { verdict, position, time_ms: now_ms, epoch: self.epoch, is_full: false }
     }
 
     fn lock(&mut self, attempt: AttemptId, lock: Lock, own: GroupId) -> Verdict {
         // Resolve may have ended the attempt, and other partitions may have released its locks.
-        if lock.claim.mode == Mode::Write && attempt.home == own && attempt.epoch < self.epoch {
+        let may_be_ended = attempt.home == own && attempt.epoch < self.epoch;
+        if lock.claim.mode == Mode::Write && may_be_ended && !self.locks.has(&attempt) {
             return Verdict::Gone;
         }
-        if self.locks.exclude(&lock.claim) {
-            return Verdict::Busy;
-        }
-        self.locks.insert(attempt, lock);
-        Verdict::Granted
+        if self.locks.grant(attempt, lock) { Verdict::Granted } else { Verdict::Busy }
     }
 
     /// The home's lock proves that the attempt still has all others: Resolve removes it first.
@@ -186,6 +193,11 @@ impl Participant {
         let outboxes = self.outboxes.iter().filter(move |(_, it)| it.overdue_ms <= now_ms);
         let outboxes = outboxes.map(|(attempt, outbox)| Overdue::Outbox(*attempt, outbox.clone()));
         outboxes.chain(self.overdue_locks(Mode::Write, now_ms).map(Overdue::Lock))
+    }
+
+    /// Whether a lock has outlasted its lease, and so may stay for long.
+    pub fn has_overdue_lock(&self, now_ms: u64) -> bool {
+        self.overdue_locks(Mode::Write, now_ms).next().is_some()
     }
 
     fn overdue_locks(&self, mode: Mode, now_ms: u64) -> impl Iterator<Item = AttemptId> {

@@ -34,6 +34,9 @@ pub enum IfLocked {
     Fail,
     /// Its node locks in the order of the groups, so the wait cannot be part of a cycle.
     Wait,
+    /// It adds to a lock that its attempt has here. It fails, but not for the requests in the
+    /// leader's queue: they may wait for that lock.
+    Overtake,
 }
 
 /// Who sends a Finish.
@@ -47,6 +50,7 @@ pub enum Runner {
 /// A [`Position`] in a step is a *need*: a restore that has the step must have that entry, too.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
+    /// A further Lock of the same attempt adds its keys, and renews the lease.
     Lock {
         attempt: AttemptId,
         claim: Claim,
@@ -111,4 +115,6 @@ pub struct Ack {
     pub time_ms: u64,
     /// The partition's epoch.
     pub epoch: u64,
+    /// The leader has found the store beyond its limit on memory, which a script must know.
+    pub is_full: bool,
 }

@@ -21,7 +21,7 @@ use super::{BatchOutcome, Entry, KvStateMachine, Proposal, ProposalError, Stop};
 use crate::command::budget::Budget;
 use crate::command::prelude::*;
 use crate::command::{
-    Batch, Blocking, Call, Context, Owner, Reach, ScriptObserver, Settlement, Waiting,
+    Batch, Blocking, Call, Context, Listener, Owner, Reach, ScriptObserver, Settlement, Waiting,
     attach_receipt, flag,
 };
 use crate::cross::Step;
@@ -313,6 +313,12 @@ impl Execution<'_> {
                 if let Some(settlement) = Settlement::of(call) {
                     return Continue(self.settle(owner, token, settlement));
                 }
+                if call.is_transaction() {
+                    let call_start = self.db.store.changes.end();
+                    let reply = self.run_delivering(call);
+                    self.serve_waiters(call_start);
+                    return Continue(reply);
+                }
             }
             Waiting::Absent(_) => {}
         }
@@ -320,18 +326,20 @@ impl Execution<'_> {
         let call_start = self.db.store.changes.end();
         let reply = self.db.run_counted(call);
         let mut reply = attach_receipt(reply, self.db.receipt.take());
-        if let Some(wait) = self.db.take_wait()
-            && let Some(request) = self.proposal.session
-        {
-            self.waiters.add(request, batch, wait, &self.db, self.position.term);
-            return Break(Stop::Blocked);
+        if let Some(wait) = self.db.take_wait() {
+            if let Some(listener) = Listener::of(call) {
+                self.waiters.listen(&listener, wait, &self.db, self.position.term);
+            } else if let Some(request) = self.proposal.session {
+                self.waiters.add(request, batch, wait, &self.db, self.position.term);
+                return Break(Stop::Blocked);
+            }
         }
         if let Waiting::Allowed { owner, token } = batch.waiting {
             reply = self.deliver_at_once(owner, token, reply);
         }
         self.serve_waiters(call_start);
-        if self.db.has_met_lock {
-            return Break(Stop::Locked);
+        if let Some(obstacle) = self.db.obstacle {
+            return Break(obstacle.into());
         }
         if self.db.has_failed_trial {
             return Break(Stop::Postponed);
@@ -339,6 +347,26 @@ impl Execution<'_> {
         self.is_pipeline_full =
             batch.may_postpone && (self.db.has_filled_pipeline() || self.has_outgrown_admission());
         Continue(reply)
+    }
+
+    /// Runs a transaction. If it stands for a blocking pop, that gets its receipt and its delivery.
+    #[inline(never)]
+    pub fn run_delivering(&mut self, transaction: &Call) -> Frame {
+        let pop = transaction.inner.first().filter(|call| call.may_block() && call.pops_first());
+        let (Some(_), &Waiting::Allowed { owner, token }) = (pop, &self.proposal.commands.waiting)
+        else {
+            return self.db.run_counted(transaction);
+        };
+        self.db.blocking = Blocking::Allowed;
+        let mut replies = self.db.run_counted(transaction);
+        // Its client waits through listeners.
+        self.db.take_wait();
+        let receipt = self.db.receipt.take();
+        if let Frame::Array(all) = &mut replies {
+            let popped = attach_receipt(all.remove(0), receipt);
+            all.insert(0, self.deliver_at_once(owner, token, popped));
+        }
+        replies
     }
 
     /// Returns the reply to a blocking command that has not waited, as its node gets it.

@@ -4,20 +4,28 @@
 //! client's node sends it the writes of its piece so far, and then the reads on which its next
 //! commands depend. The piece later gives the same state in the log: it has the same records, time
 //! and random numbers. Drafts are not replicated, and the loss of one only ends its attempt.
+//!
+//! Until the first write, reads run on the partition's own store.
 
 use alloc::collections::{BTreeMap, BTreeSet};
+use core::slice;
 
 use squall_api::partitions::DatabaseSet;
+use squall_raft_core::bugs::{Bug, planted};
 
 use super::{BatchOutcome, KvStateMachine};
 use crate::command::budget::Budget;
 use crate::command::prelude::*;
-use crate::command::{Batch, Call, Context, DraftRequest, Random};
-use crate::cross::{AttemptId, Claim, Locks};
-use crate::store::{Store, Unreadable};
+use crate::command::{Batch, Call, Context, DraftRequest, Footprint, Random, Reach, flag};
+use crate::cross::{AttemptId, Claim, KeySet, Locks};
+use crate::store::Store;
 
 /// An empty database with room for keys takes 256 KiB, which is too slow to allocate each time.
 const SPARE_STORES_MAX: usize = 16;
+
+const COLD_RANGE: Frame = Frame::error(
+    "ERR with cold values, a script across partitions must read its ranges before its first write",
+);
 
 #[derive(Debug, Default)]
 pub(super) struct Drafts {
@@ -33,6 +41,11 @@ struct Draft {
     /// The keys for which `store` is the truth, apart from those of `flushed`.
     known: BTreeSet<(u8, Bytes)>,
     flushed: DatabaseSet,
+    /// The databases of which `store` has all keys, but not the cold values.
+    listed: DatabaseSet,
+    has_writes: bool,
+    /// See [`DraftRequest`].
+    edition: u64,
     requests: u64,
     seeds: Random,
 }
@@ -41,37 +54,76 @@ impl Drafts {
     /// Drops the drafts whose locks have ended.
     pub fn follow(&mut self, locks: &Locks) {
         let ended = Vec::from_iter(self.by_attempt.keys().filter(|it| !locks.has(it)).copied());
-        for draft in ended.iter().filter_map(|attempt| self.by_attempt.remove(attempt)) {
-            let Draft { mut store, known, .. } = draft;
-            paced(&known).for_each(|(database, key)| store.unshare(*database, key));
-            if self.spare.len() < SPARE_STORES_MAX
-                && store.stored_len() == 0
-                && !store.has_cleared()
-            {
-                self.spare.push(store);
+        ended.iter().for_each(|attempt| self.discard(attempt));
+    }
+
+    fn discard(&mut self, attempt: &AttemptId) {
+        let Some(Draft { mut store, known, .. }) = self.by_attempt.remove(attempt) else { return };
+        paced(&known).for_each(|(database, key)| store.unshare(*database, key));
+        if store.stored_len() > 0 || store.has_cleared() {
+            offload_if(store.stored_len() >= LONG_COST, || drop(store));
+        } else if self.spare.len() < SPARE_STORES_MAX {
+            self.spare.push(store);
+        }
+    }
+
+    /// Returns the draft for a request, unless another replica has run an earlier request, or this
+    /// one is a repetition.
+    fn advance(&mut self, request: &DraftRequest, original: &Store) -> Option<&mut Draft> {
+        let &DraftRequest { attempt, edition, earlier_requests, .. } = request;
+        if let Some(old) = self.by_attempt.get_mut(&attempt).filter(|it| it.edition < edition) {
+            match planted(Bug::RetryKeepsDraft) {
+                true => (old.edition, old.requests) = (edition, 0),
+                false => self.discard(&attempt),
             }
         }
+        let draft = self.by_attempt.entry(attempt).or_insert_with(|| Draft {
+            store: original.draft(self.spare.pop()),
+            known: BTreeSet::new(),
+            flushed: DatabaseSet::NONE,
+            listed: DatabaseSet::NONE,
+            has_writes: false,
+            edition,
+            requests: 0,
+            seeds: Random::of_piece(attempt),
+        });
+        ((draft.edition, draft.requests) == (edition, earlier_requests)).then(|| {
+            draft.requests += 1;
+            draft
+        })
     }
 }
 
 impl Draft {
     /// Takes the records that the calls use, unless it has their keys already.
-    fn prepare(
-        &mut self,
-        original: &Store,
-        calls: &[Call],
-        database: u8,
-    ) -> Result<(), Unreadable> {
-        let wanted = Claim::of(calls, database).keys;
-        for (database, key) in paced(wanted.keys) {
-            let is_new = self.known.insert((database, key.clone()));
-            if is_new && !self.flushed.includes(DatabaseSet::of(database)) {
-                self.store.share(original, database, &key)?;
+    fn prepare(&mut self, original: &Store, calls: &[Call], mut selected: u8) -> Parsed<()> {
+        for call in paced(calls) {
+            let KeySet { whole, keys } = Claim::of(slice::from_ref(call), selected).keys;
+            Footprint::default().add(call, &mut selected);
+            for (database, key) in paced(keys) {
+                let is_new = self.known.insert((database, key.clone()));
+                if is_new && !self.flushed.includes(DatabaseSet::of(database)) {
+                    self.store.share(original, database, &key)?;
+                }
+            }
+            if call.spec.has(flag::FLUSHES) {
+                self.flushed = self.flushed.union(whole);
+            } else if whole != DatabaseSet::NONE {
+                let uses_values = call.spec.has(flag::RANGE_OF_VALUES);
+                ensure!(!(uses_values && original.has_tier()), COLD_RANGE);
+                whole.iter().for_each(|database| self.list(original, database));
             }
         }
-        // Of the commands that use all keys, only flushes run in drafts.
-        self.flushed = self.flushed.union(wanted.whole);
         Ok(())
+    }
+
+    fn list(&mut self, original: &Store, database: u8) {
+        if !self.listed.union(self.flushed).includes(DatabaseSet::of(database)) {
+            self.listed = self.listed.union(DatabaseSet::of(database));
+            let known = self.known.iter().filter(|(own, _)| *own == database);
+            let known = BTreeSet::from_iter(known.map(|(_, key)| &key[..]));
+            self.store.share_all(original, database, |key| !known.contains(key));
+        }
     }
 }
 
@@ -86,32 +138,30 @@ impl KvStateMachine {
     /// Returns the written bytes and the reply; `None` if the lock or the draft is lost.
     fn run_in_draft(&mut self, batch: &Batch, value_bytes_max: u64) -> Option<(u64, Frame)> {
         let request = DraftRequest::of(batch).filter(|it| self.store.locks().has(&it.attempt))?;
-        let DraftRequest { attempt, time_ms, earlier_requests } = request;
+        let DraftRequest { attempt, time_ms, earlier_requests, .. } = request;
         let transaction = batch.calls.get(1)?;
         if transaction.has_guards() {
             return Some((0, transaction.test_guards(&self.store, batch.database, time_ms)));
         }
-        let Drafts { by_attempt, spare } = &mut self.drafts;
-        let draft = by_attempt.entry(attempt).or_insert_with(|| Draft {
-            store: self.store.draft(spare.pop()),
-            known: BTreeSet::new(),
-            flushed: DatabaseSet::NONE,
-            requests: 0,
-            seeds: Random::of_piece(attempt),
-        });
-        // Another replica has run some requests, or this one is a repetition.
-        if draft.requests != earlier_requests {
-            return None;
+        let draft = self.drafts.advance(&request, &self.store)?;
+        let only_reads = |call: &Call| call.is_query() || call.spec.action.reach == Reach::Select;
+        draft.has_writes |= !transaction.inner.iter().all(only_reads);
+        if draft.has_writes
+            && let Err(error) = draft.prepare(&self.store, &transaction.inner, batch.database)
+        {
+            return Some((0, error));
         }
-        draft.requests += 1;
-        draft.prepare(&self.store, &transaction.inner, batch.database).ok()?;
+        let store = if draft.has_writes { &mut draft.store } else { &mut self.store };
 
         let context = Context { now_ms: time_ms, value_bytes_max };
-        let budget = Budget::new(&draft.store, None, || batch.bytes());
-        draft.store.select(batch.database.into());
-        let mut db = Writer::new(&mut draft.store, &mut self.engine, &context, 0);
-        (db.budget, db.piece_seeds) = (budget, Some(draft.seeds));
+        let budget = Budget::new(store, None, || batch.bytes());
+        let seed_of_reads = Random::of_piece(attempt).0 ^ earlier_requests;
+        let selected = store.select(batch.database.into());
+        let mut db = Writer::new(store, &mut self.engine, &context, 0);
+        (db.budget, db.protocol) = (budget, batch.protocol);
+        (db.random, db.piece_seeds) = (Random(seed_of_reads), Some(draft.seeds));
         let reply = transaction.run(&mut db);
+        db.store.select(selected);
         draft.seeds = db.piece_seeds?;
         let written_bytes = db.budget.as_ref()?.written_bytes();
         draft.store.discard_output();

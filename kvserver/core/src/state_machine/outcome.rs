@@ -10,7 +10,7 @@ use core::ops::ControlFlow;
 
 use super::sessions::NOT_KEPT;
 use crate::command::prelude::*;
-use crate::command::{Batch, Call, Marker, NeedsLog, Place, Waiting};
+use crate::command::{Batch, Call, Marker, NeedsLog, Obstacle, Place, Waiting};
 
 /// The result of a batch.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -52,6 +52,18 @@ pub enum Stop {
     /// No call has run, and the session has no record: a request across partitions has locked a
     /// key. The request waits at the leader, and runs again.
     Locked,
+    /// The call has had no effect: its script needs another partition, beginning at this place.
+    /// See [`Batch::may_cross`].
+    Strayed(Place),
+}
+
+impl From<Obstacle> for Stop {
+    fn from(obstacle: Obstacle) -> Self {
+        match obstacle {
+            Obstacle::Lock => Stop::Locked,
+            Obstacle::Border(place) => Stop::Strayed(place),
+        }
+    }
 }
 
 impl BatchOutcome {
@@ -123,6 +135,7 @@ impl BatchOutcome {
             Stop::NeedsLog(reason) => Marker::NeedsLog(reason).encode(),
             Stop::ReplyNotKept => NOT_KEPT,
             Stop::Locked => Marker::Locked.encode(),
+            Stop::Strayed(place) => Marker::Strayed(place).encode(),
             Stop::Moved => Marker::Moved.encode(),
             Stop::UnknownScript => Marker::UnknownScript.encode(),
         });
@@ -141,6 +154,7 @@ impl BatchOutcome {
         }
         let marked = match frames.last().and_then(Marker::decode) {
             Some(Marker::Locked) => Stop::Locked,
+            Some(Marker::Strayed(place)) => Stop::Strayed(place),
             Some(Marker::Moved) => Stop::Moved,
             Some(Marker::UnknownScript) => Stop::UnknownScript,
             _ => return Self { replies: frames, stop },
@@ -168,7 +182,7 @@ impl BatchOutcome {
             return None;
         };
         let Marker::Elsewhere(place) = Marker::decode(reply)? else { return None };
-        (call.runs_script() && call.keys().next().is_none()).then_some(place)
+        (!batch.may_cross && call.runs_script() && call.keys().next().is_none()).then_some(place)
     }
 
     /// Whether a [placeholder](Call::placeholder) has run in the position of the first call.

@@ -167,11 +167,14 @@ fn run_unlogged(db: &mut Writer, batch: &Batch) -> BatchOutcome {
         if let Some(reason) = db.needs_log() {
             return Break(Stop::NeedsLog(reason));
         }
+        if let Some(obstacle) = db.obstacle {
+            return Break(obstacle.into());
+        }
         if db.has_failed_trial {
             return Break(Stop::Postponed);
         }
         is_pipeline_full = batch.may_postpone && db.has_filled_pipeline();
         Continue(reply)
     });
-    if db.has_met_lock { locked } else { outcome }
+    if outcome.stop == Some(Stop::Locked) { locked } else { outcome }
 }

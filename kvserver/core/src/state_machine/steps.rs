@@ -1,12 +1,14 @@
 //! Passes the steps of transactions across partitions to the participant, and runs their pieces.
 
+use squall_raft_core::bugs::{Bug, planted};
+
 use super::apply::Execution;
 use super::{
     ApplyError, BatchOutcome, Entry, KvStateMachine, LeaderMemory, LogPosition, Proposal, Stop,
 };
 use crate::command::prelude::*;
 use crate::command::{Batch, Call, REDIS_STRING_BYTES_MAX, Random, flag};
-use crate::cross::{AttemptId, Encoded, Outbox, Participant, Position, Runner, Step, Verdict};
+use crate::cross::{Ack, AttemptId, Encoded, Outbox, Participant, Position, Runner, Step, Verdict};
 
 /// The home's Finish leaves its reply under this number, in a session that the attempt names.
 const KEPT_SEQ: u64 = 1;
@@ -33,7 +35,7 @@ impl Execution<'_> {
         }
         // Before the piece, which would otherwise copy the values that its draft shares.
         self.drafts.follow(self.db.store.locks());
-        let mut replies = vec![ack.encode().into()];
+        let mut replies = vec![Ack { is_full: self.db.is_full, ..ack }.encode().into()];
         if let Some(((attempt, time_ms), piece)) = piece {
             replies.push(match ack.verdict {
                 Verdict::Run => self.run_piece(piece, attempt, time_ms),
@@ -51,10 +53,7 @@ impl Execution<'_> {
     /// Makes the checks that the transaction's commands would get, because its pieces get none.
     fn admit_lock(&self, lock: &Call, added_bytes: u64) -> Parsed<()> {
         self.db.check_writable(lock)?;
-        if !lock.has(flag::DENYOOM) {
-            return Ok(());
-        }
-        match self.db.quota_error() {
+        match self.db.quota_error().filter(|_| lock.has(flag::DENYOOM)) {
             Some(error) => Err(self.db.report_quota_error(error)),
             None => self.db.check_reserve(added_bytes as usize),
         }
@@ -64,6 +63,7 @@ impl Execution<'_> {
     fn run_piece(&mut self, piece: &Call, attempt: AttemptId, time_ms: u64) -> Frame {
         let db = &mut self.db;
         let own_ms = db.now_ms;
+        let time_ms = if planted(Bug::PieceAtOwnTime) { own_ms } else { time_ms };
         (db.now_ms, db.client) = (time_ms.min(own_ms), None);
         db.piece_seeds = Some(Random::of_piece(attempt));
         if let Some(budget) = &mut db.budget
@@ -71,8 +71,8 @@ impl Execution<'_> {
         {
             budget.admit_all_writes();
         }
-        let reply = db.run_counted(piece);
-        (db.now_ms, db.piece_seeds) = (own_ms, None);
+        let reply = self.run_delivering(piece);
+        (self.db.now_ms, self.db.piece_seeds) = (own_ms, None);
         reply
     }
 
@@ -86,6 +86,11 @@ impl KvStateMachine {
     #[inline]
     pub fn participant(&self) -> &Participant {
         &self.store.participant
+    }
+
+    /// Returns the time against which leases count.
+    pub fn log_time_ms(&self) -> u64 {
+        self.log_time_ms
     }
 
     /// Whether the partition still has its keys as of `revision`, and lacks no transaction's piece.

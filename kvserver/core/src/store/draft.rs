@@ -1,48 +1,20 @@
-//! What a private store needs to run commands on the keys of others: records that it shares with a
-//! partition's store, and records that travel between nodes.
-//!
-//! Such a record travels as its type (u8), its expiry in log time (an optional varint), and its
-//! value as in a snapshot. Log entries store that form.
+//! A private store that shares records with that of a partition; see `state_machine/drafts.rs`.
 
-use alloc::vec::Vec;
-
-use super::record::Value;
-use super::types::{Collection, Type};
-use super::{Event, Record, Store, Unreadable};
-use crate::codec;
-
-impl Record {
-    pub(crate) fn to_travelling(&self) -> Vec<u8> {
-        let mut out = vec![self.value_type() as u8];
-        codec::put_optional(&mut out, self.expires_at_ms());
-        self.encode_value(&mut |bytes| out.extend_from_slice(bytes));
-        out
-    }
-}
+use super::{Record, Store, Unreadable};
+use crate::host::paced;
 
 impl Store {
-    /// An empty string, for a key whose existence alone matters.
-    pub(crate) const TRAVELLING_STUB: &[u8] = &[Type::String as u8, 0];
-
-    /// Sets `key` to a travelling record. Returns `None`, without effect, if that is malformed.
-    pub(crate) fn set_travelling(&mut self, key: &[u8], record: &[u8], event: Event) -> Option<()> {
-        let (&type_number, mut encoded) = record.split_first()?;
-        let expiry_ms = codec::take_optional(&mut encoded)?;
-        if type_number == Type::String as u8 {
-            self.set_string(key, encoded, expiry_ms, event);
-        } else {
-            let collection = Collection::decode(type_number, encoded, self.seed())?;
-            self.set_value(key, Value::Collection(&collection), expiry_ms, event);
-        }
-        Some(())
-    }
+    /// Only the log gives a write its version. Those in a draft begin here, far above real ones.
+    pub(crate) const DRAFT_REVISION: u64 = i64::MAX as u64 - u32::MAX as u64;
 
     /// Returns an empty store in which commands have the results that they have in this one.
     pub(crate) fn draft(&self, emptied: Option<Store>) -> Store {
         let mut draft = emptied.unwrap_or_else(|| Store::at_level(self.hash_key(), self.level));
         draft.raise_level(self.level);
         (draft.revision, draft.skew_ms, draft.settings) =
-            (self.revision, self.skew_ms, self.settings);
+            (Self::DRAFT_REVISION, self.skew_ms, self.settings);
+        (draft.users, draft.scripts) = (self.users.clone(), self.scripts.clone());
+        draft.placement.shared_version = self.placement.shared_version;
         draft
     }
 
@@ -68,6 +40,20 @@ impl Store {
         self.select(database.into());
         self.databases[self.selected].put(key, own);
         Ok(())
+    }
+
+    /// Takes the records of a database whose keys are `wanted`. Cold values stay cold.
+    pub(crate) fn share_all(
+        &mut self,
+        original: &Store,
+        database: u8,
+        wanted: impl Fn(&[u8]) -> bool,
+    ) {
+        self.select(database.into());
+        let records = paced(original.database(database.into()).records_from(0));
+        for record in records.filter(|record| wanted(record.key())) {
+            self.databases[self.selected].put(record.key(), record.clone());
+        }
     }
 
     /// Removes a record without a change, and keeps the memory of its database.

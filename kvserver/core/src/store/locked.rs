@@ -1,6 +1,8 @@
 //! Keeps locked keys from being purged. The holder of a lock runs its commands at one time in all
 //! partitions, and this partition's log time may have passed that.
 
+use squall_raft_core::bugs::{Bug, planted};
+
 use super::Store;
 use super::database::Due;
 use super::deadlines::Deadlines;
@@ -16,7 +18,11 @@ impl Store {
     #[inline]
     pub(super) fn next_due(&self, now_ms: u64) -> Option<Due> {
         let first = self.selected().next_due(now_ms)?;
-        if self.locks().is_empty() { Some(first) } else { self.next_due_unlocked(now_ms) }
+        if self.locks().is_empty() || planted(Bug::LockedKeyExpires) {
+            Some(first)
+        } else {
+            self.next_due_unlocked(now_ms)
+        }
     }
 
     #[cold]

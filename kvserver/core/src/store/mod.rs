@@ -55,6 +55,7 @@ mod split;
 mod tests;
 mod tier;
 mod tier_sizes;
+mod travelling;
 pub(crate) mod types;
 mod undo;
 mod unsaved;

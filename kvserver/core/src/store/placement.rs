@@ -167,12 +167,22 @@ impl Store {
     pub(crate) fn adopt_shared(
         &mut self,
         version: u64,
-        mut encoded: &[u8],
+        encoded: &[u8],
         find_commands: FindCommands,
     ) -> Option<()> {
         if version <= self.placement.shared_version {
             return Some(());
         }
+        self.set_shared(version, encoded, find_commands)
+    }
+
+    /// As [`Self::adopt_shared`], whatever the version is.
+    pub(crate) fn set_shared(
+        &mut self,
+        version: u64,
+        mut encoded: &[u8],
+        find_commands: FindCommands,
+    ) -> Option<()> {
         let skew_ms = i64::from_le_bytes(codec::read_array(&mut encoded).ok()?);
         let settings = Settings::read(&mut encoded).ok()?;
         let users = Users::decode(codec::take_slice(&mut encoded)?, find_commands)?;

@@ -1,4 +1,4 @@
-//! Rolls back a script that a limit has stopped. Records are shared, so saving one copies nothing.
+//! Rolls back a stopped script, or its transaction. Records are shared, so saving one copies nothing.
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -78,6 +78,8 @@ pub(super) struct UndoLog {
     /// Oldest first. Invariant: taken in reverse, they restore every record whose version is above
     /// the revision of `start`, and every record that was removed since.
     steps: Vec<Step>,
+    /// That of the transaction in which the script runs.
+    outer: Option<Box<UndoLog>>,
 }
 
 impl UndoLog {
@@ -107,9 +109,8 @@ impl UndoLog {
 }
 
 impl Store {
-    /// Starts an undo log.
+    /// Starts an undo log, within the present one if there is any.
     pub(crate) fn begin(&mut self) {
-        debug_assert!(self.undo.is_none(), "scripts do not nest");
         let start = Savepoint {
             revision: self.revision,
             selected: self.selected,
@@ -118,13 +119,17 @@ impl Store {
             tracked_reads_len: self.tracked_reads.len(),
             next_id: self.ids.next,
         };
-        self.undo = Some(UndoLog { start, steps: Vec::new() });
+        let outer = self.undo.take().map(Box::new);
+        self.undo = Some(UndoLog { start, steps: Vec::new(), outer });
     }
 
     /// Keeps the changes since [`Store::begin`], and selects the database of that moment.
     pub(crate) fn commit(&mut self) {
-        let Some(UndoLog { start, steps }) = self.undo.take() else { return };
+        let Some(UndoLog { start, steps, outer }) = self.undo.take() else { return };
         self.selected = start.selected;
+        if let Some(outer) = outer {
+            return self.undo.insert(*outer).steps.extend(steps);
+        }
         for step in paced(steps) {
             if let Undo::RestoreDatabase(database) = step.undo {
                 self.free_later(*database);
@@ -134,7 +139,7 @@ impl Store {
 
     /// Returns to the state of [`Store::begin`], and begins again.
     pub(crate) fn roll_back(&mut self) {
-        let Some(UndoLog { start, steps }) = self.undo.take() else { return };
+        let Some(UndoLog { start, steps, outer }) = self.undo.take() else { return };
         debug_assert!(start.revision <= self.revision);
         debug_assert!(start.messages_len <= self.messages.len());
         for step in paced(steps.into_iter().rev()) {
@@ -148,6 +153,7 @@ impl Store {
         self.tracked_reads.truncate(start.tracked_reads_len);
         self.ids.next = start.next_id;
         self.debug_assert_invariants();
+        self.undo = outer.map(|outer| *outer);
         self.begin();
     }
 

@@ -1,5 +1,5 @@
 //! Runs a blocking command for a connection, and waits for its reply. `delivery.rs` makes sure
-//! that the elements in that reply are not lost.
+//! that the elements in that reply are not lost. `scattered.rs` takes over if no partition has all its keys.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,7 +16,7 @@ use crate::clients::BlockedMail;
 use crate::{BackendError, BatchKind, Part};
 
 /// A waiter repeats its request this often: its node may be missing entries of the log.
-const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
+pub(super) const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 /// How long this node may take to apply an entry that the leader has applied.
 const APPLY_WAIT: Duration = Duration::from_secs(2);
 
@@ -33,7 +33,8 @@ impl Connection<'_> {
         let shared = &self.front.shared;
         let token = shared.blocked.insert(&self.client);
         let waiting = Waiting::Allowed { owner: shared.owner, token };
-        let batch = Arc::new(Batch { waiting, ..self.batch(vec![call.clone()]) });
+        let may_cross = call.may_cross() && self.may_cross();
+        let batch = Arc::new(Batch { waiting, may_cross, ..self.batch(vec![call.clone()]) });
         let part = Part { batch: Arc::clone(&batch), kind: BatchKind::Write, route: None };
         let (reply, served) = match self.send_to_cluster(&part) {
             Ok(outcome) if outcome.stop == Some(Stop::Blocked) => {
@@ -50,10 +51,25 @@ impl Connection<'_> {
         self.note_partition_of(&part);
         self.client.mailbox.post(|mail| mail.blocked = BlockedMail::default());
 
+        if let Some(call) = Call::of_scattered(&reply) {
+            self.run_scattered(call, deadline, served);
+            return Delivery::Done;
+        }
+        self.reply_after_wait(&batch, reply, served)
+    }
+
+    /// Writes the reply to the only call of `batch`, which may have a receipt.
+    pub(super) fn reply_after_wait(
+        &mut self,
+        batch: &Batch,
+        reply: Frame,
+        served: Served,
+    ) -> Delivery {
+        let call = &batch.calls[0];
         let (reply, mode) = detach_delivery_mode(reply);
         let (reply, undo) = detach_receipt(reply);
         if let Some(undo) = undo {
-            return self.deliver(Taken { request: &batch, reply, undo, mode, served });
+            return self.deliver(Taken { request: batch, reply, undo, mode, served });
         }
         // The cluster checks the user when the client wakes. This adds a denial to `ACL LOG`.
         let denial = reply.is_error().then(|| self.recheck(&batch.calls).err()).flatten();
@@ -128,7 +144,7 @@ impl Connection<'_> {
     }
 
     /// Returns the reply of a request that is no longer blocked.
-    fn final_reply(&self, mut outcome: BatchOutcome) -> Frame {
+    pub(super) fn final_reply(&self, mut outcome: BatchOutcome) -> Frame {
         if outcome.stop == Some(Stop::ReplyNotKept) {
             return self.wait_for_long_reply();
         }

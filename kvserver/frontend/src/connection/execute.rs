@@ -108,6 +108,11 @@ impl Connection<'_> {
         }
     }
 
+    /// See [`Batch::may_cross`]. The cluster port keeps the rules of Redis Cluster.
+    pub fn may_cross(&self) -> bool {
+        self.client.port != Port::Cluster && self.front.cluster.routing.may_cross()
+    }
+
     /// Only the state machine knows a user's memory, the commands that a script runs, and when a
     /// blocked client wakes. Without a caller, that one has the default user.
     fn needs_check_by_replicas(&self, calls: &[Call]) -> bool {

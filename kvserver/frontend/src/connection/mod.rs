@@ -25,6 +25,7 @@ mod progress;
 mod publish;
 mod replies;
 mod reply_writer;
+mod scattered;
 mod script_reads;
 mod shortage;
 mod slow_requests;

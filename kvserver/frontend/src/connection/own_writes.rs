@@ -58,7 +58,8 @@ impl Connection<'_> {
                 self.written_groups.push(group);
             }
         };
-        match own {
+        let has_strayed = write.may_cross && write.calls.iter().any(|it| routing.has_strayed(it));
+        match own.filter(|_| !has_strayed) {
             Some(group) => note(group),
             None => {
                 let named = Footprint::of(&write.calls, write.database).databases;

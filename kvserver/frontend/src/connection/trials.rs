@@ -37,7 +37,7 @@ impl Connection<'_> {
     }
 
     fn run_trial(&mut self, calls: Vec<Call>, steps: u64) -> BatchOutcome {
-        let batch = Batch { may_postpone: true, trial_steps: Some(steps), ..self.batch(calls) };
+        let batch = Batch { trial_steps: Some(steps), ..self.pipelined_batch(calls, true) };
         self.execute_each(&self.part(Arc::new(batch), None))
     }
 

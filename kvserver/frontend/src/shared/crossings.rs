@@ -1,6 +1,7 @@
 //! Counts the commands that a split of their database would refuse, so that an operator learns of
 //! them before the split. It takes no lock, because every request of an application may be one.
 
+use std::slice;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU16, AtomicU64};
 use std::time::Instant;
@@ -32,32 +33,35 @@ impl Crossings {
         Self { epoch, by_database: Default::default() }
     }
 
-    /// Counts the calls of a connection's batch.
+    /// Counts the calls of a connection's batch. `may_cross` tells whether they could run as a
+    /// transaction across partitions.
     #[inline]
-    pub fn count_batch(&self, batch: &Batch) {
+    pub fn count_batch(&self, batch: &Batch, may_cross: &dyn Fn() -> bool) {
         match &batch.calls[..] {
-            [first, _, ..] if !batch.may_postpone => {
-                self.count(&Footprint::of(&batch.calls, batch.database), first.spec);
+            [_, _, ..] if !batch.may_postpone => {
+                self.count_together(&batch.calls, &mut { batch.database }, may_cross);
             }
-            calls => self.count_each(calls, batch.database),
+            calls => self.count_each(calls, batch.database, may_cross),
         }
     }
 
     /// Counts calls that need not run as one.
     #[inline]
-    pub fn count_each(&self, calls: &[Call], mut database: u8) {
+    pub fn count_each(&self, calls: &[Call], mut database: u8, may_cross: &dyn Fn() -> bool) {
         for call in calls.iter().filter(|call| call.may_cross()) {
-            self.count_call(call, &mut database);
+            // Alone, these work in any store.
+            if call.merge().is_none() && call.spec.action.reach != Reach::Shared {
+                self.count_together(slice::from_ref(call), &mut database, may_cross);
+            }
         }
     }
 
     #[inline(never)] // Its frame would deepen the stack of every connection.
-    fn count_call(&self, call: &Call, database: &mut u8) {
-        // Alone, these work in any store.
-        if call.merge().is_none() && call.spec.action.reach != Reach::Shared {
-            let mut footprint = Footprint::default();
-            footprint.add(call, database);
-            self.count(&footprint, call.spec);
+    fn count_together(&self, calls: &[Call], database: &mut u8, may_cross: &dyn Fn() -> bool) {
+        let mut footprint = Footprint::default();
+        calls.iter().for_each(|call| footprint.add(call, database));
+        if !(footprint.can_cross() && may_cross()) {
+            self.count(&footprint, calls[0].spec);
         }
     }
 

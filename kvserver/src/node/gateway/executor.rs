@@ -25,7 +25,8 @@ pub(super) struct NodeExecutor {
 impl NodeExecutor {
     #[inline]
     fn request(&self, session: &ClientSession, Part { batch, kind, .. }: &Part) -> Request {
-        self.dispatcher.table.node.front_state.crossings.count_batch(batch);
+        let table = &self.dispatcher.table;
+        table.node.front_state.crossings.count_batch(batch, &|| table.may_cross());
         let received = session.received;
         Request { batch: Arc::clone(batch), kind: *kind, session: None, received, trace: None }
     }

@@ -15,7 +15,15 @@ impl Routing for RoutingTable {
     }
 
     fn divide(&self, database: u8, calls: &[Call]) -> Division {
-        self.routes().divide(database, calls)
+        self.routes().divide(database, calls, &self.strays)
+    }
+
+    fn may_cross(&self) -> bool {
+        RoutingTable::may_cross(self)
+    }
+
+    fn has_strayed(&self, call: &Call) -> bool {
+        self.strays.has(call)
     }
 
     fn group_of(&self, database: u8, call: &Call) -> Option<GroupId> {

@@ -53,7 +53,8 @@ pub(crate) struct Gauges {
     locks: AtomicU64,
     /// The partition has a lock or an outbox.
     has_transactions: AtomicBool,
-    is_wholly_locked: AtomicBool,
+    /// A bit for each database.
+    wholly_locked: AtomicU32,
     pub lock_queue: Arc<LockQueue>,
     pub contention: Mutex<Contention>,
     /// The state of the cold values; used only on a node with `hot_bytes_max`.
@@ -191,8 +192,8 @@ impl Gauges {
     }
 
     /// Whether a transaction has all keys of a database.
-    pub fn is_wholly_locked(&self) -> bool {
-        self.is_wholly_locked.load(Relaxed)
+    pub fn is_wholly_locked(&self, database: u8) -> bool {
+        self.wholly_locked.load(Relaxed) & (1 << database) != 0
     }
 
     pub fn panics(&self) -> u64 {
@@ -344,10 +345,11 @@ impl Gauges {
         drop(details);
         let participant = machine.participant();
         self.locks.store(participant.locks().len() as u64, Relaxed);
-        self.is_wholly_locked.store(participant.locks().has_writer_of_all(), Relaxed);
+        let wholly_locked = participant.locks().wholly_written().map(|database| 1 << database);
+        self.wholly_locked.store(wholly_locked.sum(), Relaxed);
         self.has_transactions.store(!participant.is_idle(), Relaxed);
         if self.lock_queue.is_used() {
-            self.lock_queue.update(participant);
+            self.lock_queue.update(participant, machine.log_time_ms());
         }
         if has_changed {
             changes.notify();

@@ -2,7 +2,8 @@
 //! gives each request its turn: the state machine still decides whether that runs.
 //!
 //! A new lock does not overtake a waiting request that it would delay. So every request gets its
-//! turn, however many transactions use its keys.
+//! turn, however many transactions use its keys. While a lock is overdue, the turn may be far
+//! off, and a request that is not free holds back no other.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,12 +35,25 @@ struct Waiter {
     demand: Demand,
     /// No lock is in its way, as of the applier's latest [`LockQueue::update`].
     is_free: bool,
+    /// It is not free, and some lock is overdue.
+    is_stranded: bool,
     /// An earlier request was served since this one has begun its latest wait.
     has_advanced: bool,
     /// The name of the key that it has first waited for.
     key: Option<String>,
     /// Present while it waits.
     wake: Option<oneshot::Sender<()>>,
+}
+
+impl Waiter {
+    fn follow(&mut self, participant: &Participant, has_overdue_lock: bool) {
+        self.is_free = self.demand.is_met_by(participant);
+        self.is_stranded = !self.is_free && has_overdue_lock;
+    }
+
+    fn holds_back(&self, lock: &Claim) -> bool {
+        !self.is_stranded && self.demand.is_delayed_by(lock)
+    }
 }
 
 /// A request's place in the queue, until it is dropped.
@@ -66,7 +80,7 @@ impl LockQueue {
 
     /// Whether a new lock would overtake a request.
     pub fn is_overtaken_by(&self, lock: &Claim) -> bool {
-        self.waiting.lock().values().any(|waiter| waiter.demand.is_delayed_by(lock))
+        self.waiting.lock().values().any(|waiter| waiter.holds_back(lock))
     }
 
     pub fn join(self: &Arc<Self>, demand: Demand) -> Place {
@@ -74,30 +88,42 @@ impl LockQueue {
         let number = waiting.last_key_value().map_or(0, |(last, _)| last + 1);
         waiting.insert(
             number,
-            Waiter { demand, is_free: false, has_advanced: false, key: None, wake: None },
+            Waiter {
+                demand,
+                is_free: false,
+                is_stranded: false,
+                has_advanced: false,
+                key: None,
+                wake: None,
+            },
         );
         self.is_used.store(true, Relaxed);
         Place { queue: self.clone(), number, is_served: false }
     }
 
     /// Follows each change of the locks, in the applier.
-    pub fn update(&self, participant: &Participant) {
+    pub fn update(&self, participant: &Participant, now_ms: u64) {
         let waiting = &mut *self.waiting.lock();
+        let has_overdue_lock = participant.has_overdue_lock(now_ms);
         for waiter in waiting.values_mut() {
-            waiter.is_free = waiter.demand.is_met_by(participant);
+            waiter.follow(participant, has_overdue_lock);
         }
         wake_all_in_turn(waiting);
     }
 
-    fn update_one(&self, number: u64, participant: &Participant) {
+    fn update_one(&self, number: u64, participant: &Participant, now_ms: u64) {
         let waiting = &mut *self.waiting.lock();
         if let Some(waiter) = waiting.get_mut(&number) {
-            waiter.is_free = waiter.demand.is_met_by(participant);
+            waiter.follow(participant, participant.has_overdue_lock(now_ms));
             if let (None, Demand::Use(claim) | Demand::Lock(claim)) = (&waiter.key, &waiter.demand)
             {
                 waiter.key = participant.locks().name_conflict(claim);
             }
-            wake_in_turn(waiting, number);
+            if waiter.is_stranded {
+                wake_all_in_turn(waiting)
+            } else {
+                wake_in_turn(waiting, number)
+            }
         }
     }
 }
@@ -111,7 +137,7 @@ fn wake_all_in_turn(waiting: &mut BTreeMap<u64, Waiter>) {
 
 fn wake_in_turn(waiting: &mut BTreeMap<u64, Waiter>, number: u64) {
     let Waiter { demand, is_free, .. } = &waiting[&number];
-    let overtakes = |lock| waiting.range(..number).any(|(_, it)| it.demand.is_delayed_by(lock));
+    let overtakes = |lock| waiting.range(..number).any(|(_, it)| it.holds_back(lock));
     if *is_free
         && !matches!(demand, Demand::Lock(lock) if overtakes(lock))
         && let Some(wake) = waiting.get_mut(&number).and_then(|waiter| waiter.wake.take())
@@ -120,8 +146,8 @@ fn wake_in_turn(waiting: &mut BTreeMap<u64, Waiter>, number: u64) {
     }
 }
 
-/// Compares one request with the present locks.
-pub(crate) type Inspection = Box<dyn FnOnce(&Participant) + Send + Sync>;
+/// Compares one request with the locks at a log time.
+pub(crate) type Inspection = Box<dyn FnOnce(&Participant, u64) + Send + Sync>;
 
 impl Place {
     /// Waits for the request's turn. `inspect` must have the applier run its argument.
@@ -129,7 +155,7 @@ impl Place {
         let (wake, woken) = oneshot::pair();
         self.with_waiter(|it| (it.wake, it.is_free, it.has_advanced) = (Some(wake), false, false));
         let (queue, number) = (self.queue.clone(), self.number);
-        inspect(Box::new(move |participant| queue.update_one(number, participant)));
+        inspect(Box::new(move |participant, now_ms| queue.update_one(number, participant, now_ms)));
         match woken.wait_until(Instant::now() + timeout) {
             Some(()) => Waited::Turn,
             None if self.with_waiter(|it| it.has_advanced) => Waited::Advanced,
@@ -161,7 +187,8 @@ impl Drop for Place {
 
 #[cfg(test)]
 mod tests {
-    use squall_kvserver_core::cross::{KeySet, Mode};
+    use squall_api::partitions::GroupId;
+    use squall_kvserver_core::cross::{AttemptId, IfLocked, KeySet, Mode, Position, Step};
 
     use super::*;
 
@@ -171,7 +198,7 @@ mod tests {
     }
 
     fn poll(place: &Place) -> Waited {
-        place.wait(Duration::ZERO, |inspection| inspection(&Participant::default()))
+        place.wait(Duration::ZERO, |inspection| inspection(&Participant::default(), 0))
     }
 
     #[test]
@@ -185,5 +212,47 @@ mod tests {
         assert_eq!(poll(&same), Waited::Turn);
         drop((same, other));
         assert!(!queue.is_used());
+    }
+
+    #[test]
+    fn turn_comes_with_the_end_of_the_lock_and_of_the_earlier_request() {
+        let (queue, mut locked) = (Arc::<LockQueue>::default(), Participant::default());
+        let lock = Step::Lock {
+            attempt: AttemptId { nonce: 1, home: GroupId::ROOT, epoch: 0 },
+            claim: write_of("a"),
+            lease_ms: 500,
+            if_locked: IfLocked::Fail,
+            added_bytes: 0,
+            uses_values: false,
+        };
+        locked.step(lock, Position { group: GroupId::ROOT, term: 1, index: 1 }, 0);
+        let wait = |place: &Place, meanwhile: Box<dyn FnOnce()>| {
+            place.wait(Duration::ZERO, |inspection| {
+                inspection(&locked, 0);
+                meanwhile();
+            })
+        };
+        let [mut first, second] = [(); 2].map(|()| queue.join(Demand::Lock(write_of("a"))));
+        let third = queue.join(Demand::Lock(write_of("a")));
+        let unlock = || queue.update(&Participant::default(), 0);
+        assert_eq!(wait(&first, Box::new(|| {})), Waited::Stuck);
+        assert_eq!(wait(&first, Box::new(unlock)), Waited::Turn);
+        first.is_served = true;
+        assert_eq!(wait(&third, Box::new(|| drop(first))), Waited::Advanced);
+        assert_eq!(
+            wait(
+                &third,
+                Box::new(|| {
+                    unlock();
+                    drop(second);
+                })
+            ),
+            Waited::Turn
+        );
+
+        for (now_ms, holds_back) in [(499, true), (500, false)] {
+            queue.update(&locked, now_ms);
+            assert_eq!(queue.is_overtaken_by(&write_of("a")), holds_back);
+        }
     }
 }

@@ -379,10 +379,10 @@ impl<O: Observer> ReplicatedMachine<O> {
     #[inline(always)] // Each read passes here.
     fn read(&mut self, query: &Query, batch: &Batch) -> Served {
         self.run(cost(batch), |this| {
-            let served = if batch.has(flag::LUA) {
-                this.read_with_scripts(query, batch)
-            } else if DraftRequest::precedes(batch) {
+            let served = if DraftRequest::precedes(batch) {
                 Ok(this.machine.query_draft(batch, query.value_bytes_max))
+            } else if batch.has(flag::LUA) {
+                this.read_with_scripts(query, batch)
             } else {
                 this.read_without_scripts(query, batch)
             };

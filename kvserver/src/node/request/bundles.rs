@@ -113,5 +113,9 @@ fn may_run_long(call: &Call, batch: &Batch) -> bool {
     let is_first_trial = batch.trial_steps.is_some_and(|steps| steps <= Batch::FIRST_TRIAL_STEPS)
         && !call.is_transaction()
         && call.spec.word != "function";
-    if call.has(flag::LUA) { !is_first_trial } else { call.has(flag::LINEAR) }
+    if call.has(flag::LUA) && !call.spec.has(flag::ACROSS) {
+        !is_first_trial
+    } else {
+        call.has(flag::LINEAR)
+    }
 }

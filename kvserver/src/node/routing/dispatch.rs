@@ -77,7 +77,14 @@ impl Dispatcher {
         let parts =
             Vec::from_iter(routed.into_iter().map(|(request, route)| self.part(request, route)));
         self.table.send_pipeline(&parts, connection, is_wanted, |part, sent, own, is_wanted| {
-            self.finish(part, sent?, own, is_wanted)
+            let mut sent = sent?;
+            if let Sent::Done(Executed { outcome, .. }) = &mut sent
+                && let Some(Stop::Strayed(_)) = outcome.stop
+            {
+                // It must see the earlier calls of the other parts.
+                self.defer_stray(&part.request.batch, outcome);
+            }
+            self.finish(part, sent, own, is_wanted)
         })
     }
 
@@ -88,6 +95,9 @@ impl Dispatcher {
         let batch = &part.request.batch;
         Ok(match self.table.send(&part, &mut Numbering::Earlier, &|| true)? {
             Sent::Done(executed) => executed.outcome,
+            Sent::NeedsRouting if batch.may_cross => {
+                BatchOutcome::complete(vec![batch.calls[0].scattered()])
+            }
             Sent::NeedsRouting => refusal(&Footprint::of(&batch.calls, batch.database), batch),
         })
     }
@@ -119,7 +129,7 @@ impl Dispatcher {
 
     /// Returns the outcome of a part, or runs the part again if it has had no effect.
     #[inline]
-    fn finish(
+    pub(super) fn finish(
         &self,
         part: &Part,
         sent: Sent,
@@ -140,6 +150,12 @@ impl Dispatcher {
             // The connection sends the rest again, and the script comes first then.
             outcome.stop = Some(Stop::Divided);
         }
+        if let Some(Stop::Strayed(place)) = outcome.stop {
+            self.defer_stray(&request.batch, &mut outcome);
+            if outcome.replies.is_empty() {
+                return self.follow_stray(part, place, connection, is_wanted);
+            }
+        }
         if let Some(place) = outcome.place_of_first_key(&request.batch)
             && placed.is_none()
             && self.table.routes().is_split()
@@ -149,6 +165,39 @@ impl Dispatcher {
         if route.group.is_root() {
             self.share_changes(request, connection, is_wanted)?;
         }
+        Ok(outcome)
+    }
+
+    /// Has the connection send a script that has left its partition again, alone.
+    #[cold]
+    fn defer_stray(&self, batch: &Batch, outcome: &mut BatchOutcome) {
+        if let Some(script) = batch.calls.get(outcome.replies.len()) {
+            self.table.strays.record(script);
+        }
+        outcome.stop = Some(Stop::Divided);
+    }
+
+    /// Runs the first call of a part, whose script has left its partition for `place`.
+    #[cold]
+    #[inline(never)]
+    fn follow_stray(
+        &self,
+        Part { request, successor, .. }: &Part,
+        place: Place,
+        connection: &mut ClientSession,
+        is_wanted: IsWanted,
+    ) -> Dispatched {
+        let mut batch = Batch::clone(&request.batch);
+        let has_rest = !batch.calls.split_off(1).is_empty();
+        // Without declared keys, it has begun in any partition, and may need only that other one.
+        let was_guess = Footprint::of(&batch.calls, batch.database) == Footprint::default()
+            && !matches!(successor, Successor::OfSlot(_));
+        let first = request.with_batch(batch);
+        let mut outcome = match was_guess {
+            true => self.execute_again(first, Some(place), connection, is_wanted)?,
+            false => self.transact(&first, Some(place), connection, is_wanted)?,
+        };
+        outcome.stop = outcome.stop.or(has_rest.then_some(Stop::Divided));
         Ok(outcome)
     }
 

@@ -13,6 +13,7 @@
 //! | `table.rs`, `routes.rs` | The groups that the node knows; which of them has a key. |
 //! | `dispatch.rs` | Makes the parts of a connection's batch. |
 //! | `across/`, `ledger.rs` | Runs a request atomically in several partitions; what those share. |
+//! | `stages.rs`, `strays.rs` | Runs the Lua of such a request; which scripts have become one. |
 //! | `all_keys.rs`, `merge.rs` | Makes those of a call for all keys; makes one reply of theirs. |
 //! | `client_batch.rs` | Makes those of a `KvClient`'s batch, which has its own session. |
 //! | `anywhere.rs` | Makes those of a read that any partition can serve. |
@@ -41,6 +42,8 @@ mod routes;
 mod scripts;
 mod send;
 mod shared_state;
+mod stages;
+mod strays;
 mod table;
 
 pub(super) use self::dispatch::Dispatcher;

@@ -1,7 +1,7 @@
 //! What one group gets of a request, and which group takes its place after a split.
 
 use squall_api::partitions::Partition;
-use squall_kvserver_core::command::{Footprint, Place};
+use squall_kvserver_core::command::{Footprint, Place, Slots};
 use squall_kvserver_frontend::Route;
 
 use super::routes::{Routes, Target};
@@ -47,9 +47,18 @@ impl Part {
         match self.successor {
             Successor::OfKeys => match routes.target(batch) {
                 Target::One(group) => Heir::Whole(routes.route_to(group)),
+                Target::Refused(footprint)
+                    if (batch.may_cross || batch.calls[0].puts_back_several())
+                        && routes.group_with_all(&footprint).is_some() =>
+                {
+                    Heir::Whole(routes.route_of(footprint.first_place(batch.database)))
+                }
                 _ => {
                     let first_call = Footprint::of(batch.calls.first(), batch.database);
-                    Heir::NotWhole(routes.route_to(routes.home(&first_call, batch.database).group))
+                    Heir::NotWhole(match first_call.slots {
+                        Slots::Several => routes.route_of(first_call.first_place(batch.database)),
+                        _ => routes.route_to(routes.home(&first_call, batch.database).group),
+                    })
                 }
             },
             Successor::OfSlot(place) => Heir::Whole(routes.route_of(place)),

@@ -10,6 +10,8 @@ use squall_kvserver_core::command::{
 use squall_kvserver_frontend::change_feed::SlotRange;
 use squall_kvserver_frontend::{Division, Route, Selected};
 
+use super::strays::Strays;
+
 pub(crate) struct Routes {
     /// 0 while the root is the only replica.
     version: usize,
@@ -196,11 +198,16 @@ impl Routes {
 
     /// Divides a pipeline by partitions, and finds the partition of each call once.
     #[inline]
-    pub fn divide(&self, database: u8, calls: &[Call]) -> Division {
+    pub fn divide(&self, database: u8, calls: &[Call], strays: &Strays) -> Division {
         if !self.is_split() {
             return Division::Whole(Some(Route::UNSPLIT));
         }
-        let mut groups = calls.iter().map(|call| self.group_in_pipeline(call, database));
+        let may_be_parallel = calls.len() > 1 && self.ranges(database).len() > 1;
+        let alone = if may_be_parallel { strays.first_alone(calls) } else { None };
+        let mut groups = calls
+            .iter()
+            .enumerate()
+            .map(|(at, call)| self.group_in_pipeline(call, database).filter(|_| Some(at) != alone));
         let Some(first) = groups.next().flatten() else {
             return match calls {
                 [_] => Division::Whole(None),
@@ -309,16 +316,25 @@ pub(super) mod tests {
             };
             Division::Parts(all.iter().map(select).collect())
         };
+        let strays = &Strays::default();
+        strays.record(&call("EVAL stray 1 a"));
         for (lines, expected) in [
             ("GET a; GET {a}2", Division::Whole(route(Some(3)))),
             ("DBSIZE", Division::Whole(None)),
             ("GET a; GET a; GET b; GET a", parts(&[(Some(3), &[0, 1, 3]), (Some(2), &[2])])),
             ("GET a; DBSIZE; GET b", parts(&[(Some(3), &[0])])),
             ("DBSIZE; GET a", parts(&[(None, &[0])])),
+            ("GET b; EVAL stray 1 a; GET b", parts(&[(Some(2), &[0])])),
+            ("EVAL stray 1 a; GET b", parts(&[(None, &[0])])),
+            ("EVAL stray 1 a; GET b", parts(&[(None, &[0])])),
+            // Other scripts run alone only once.
+            ("EVAL return 1 a; GET b", parts(&[(None, &[0])])),
+            ("EVALSHA 00 1 b; GET b", parts(&[(None, &[0])])),
             ("EVAL return 1 a; GET b; EVALSHA 00 1 b", parts(&[(Some(3), &[0]), (Some(2), &[1])])),
         ] {
-            assert_eq!(routes.divide(0, &pipeline(lines).calls), expected, "{lines}");
-            let unsplit = Routes::new(0, &[Partition::UNSPLIT]).divide(0, &pipeline(lines).calls);
+            assert_eq!(routes.divide(0, &pipeline(lines).calls, strays), expected, "{lines}");
+            let unsplit =
+                Routes::new(0, &[Partition::UNSPLIT]).divide(0, &pipeline(lines).calls, strays);
             assert_eq!(unsplit, Division::Whole(Some(Route::UNSPLIT)));
         }
     }

@@ -31,6 +31,7 @@ use squall_kvserver_frontend::{ClientSession, IsWanted, Route};
 use squall_raft::bugs::{Bug, planted};
 use squall_raft::core::types::NodeId;
 
+use super::across::SCRIPT_TIME_MAX;
 use super::numbering::Numbering;
 use super::part::{Heir, Part, Successor};
 use super::retry::{self, Facts, Next};
@@ -249,7 +250,7 @@ impl RoutingTable {
                 }
                 _ => {}
             }
-            match retry::next(&attempt, &self.facts(part, &progress, numbering)) {
+            match retry::next(&attempt, &self.facts(part, &progress, numbering, &attempt)) {
                 Next::Return => break attempt,
                 Next::Redirect(leader) => {
                     progress.hint = Some(leader);
@@ -368,8 +369,19 @@ impl RoutingTable {
     }
 
     #[cold]
-    fn facts(&self, part: &Part, progress: &InProgress, numbering: &Numbering) -> Facts {
+    fn facts(
+        &self,
+        part: &Part,
+        progress: &InProgress,
+        numbering: &Numbering,
+        attempt: &Attempt,
+    ) -> Facts {
         let waited = progress.since.elapsed();
+        // While all partitions have leaders, every lock ends.
+        let awaits_turn = matches!(attempt, Attempt::Locked)
+            && part.successor != Successor::None
+            && self.lost().next().is_none();
+        let grace = if awaits_turn { SCRIPT_TIME_MAX } else { Duration::ZERO };
         Facts {
             repeatable: numbering.repeatable(&part.request),
             is_in_doubt: progress.is_in_doubt(),
@@ -377,7 +389,7 @@ impl RoutingTable {
             has_split: self.of(progress.route.group).has_passed_on(&progress.request.batch),
             has_pooled_session: progress.has_pooled_session,
             has_queued: progress.has_queued,
-            is_late: waited >= self.leader_wait_timeout
+            is_late: waited >= self.leader_wait_timeout + grace
                 || (waited >= STOP_WAIT && self.node.is_stopping()),
         }
     }

@@ -17,6 +17,8 @@ use squall_kvserver_frontend::{IsWanted, Route, StoreStats};
 
 use super::ledger::{Attempts, Finished};
 use super::routes::Routes;
+use super::stages::Stages;
+use super::strays::Strays;
 use crate::node::cluster::GroupProgress;
 use crate::node::context::NodeContext;
 use crate::node::request::{Attempt, GroupHandle, Groups, NO_LEADER, Replica, Request};
@@ -38,6 +40,8 @@ pub(crate) struct RoutingTable {
     adding: Mutex<()>,
     pub(super) attempts: Attempts,
     pub(super) finished: Finished,
+    pub(super) stages: Stages,
+    pub strays: Strays,
 }
 
 impl RoutingTable {
@@ -53,6 +57,8 @@ impl RoutingTable {
             adding: Mutex::default(),
             attempts: Attempts::default(),
             finished: Finished::default(),
+            stages: Stages::default(),
+            strays: Strays::default(),
         };
         table.routes[0].get_or_init(|| Box::new(Routes::new(0, &[handle.partition])));
         table.by_group[0].get_or_init(|| Box::new(handle));

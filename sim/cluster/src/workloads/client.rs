@@ -29,6 +29,8 @@ pub(super) struct Client {
     pub database: u8,
     /// Replaces the timeout of the next request.
     pub next_timeout: Option<Duration>,
+    /// The following requests have keys of several slots.
+    pub crosses_slots: bool,
     node: usize,
     /// With its selected database.
     connection: Option<(Connection, u8)>,
@@ -38,7 +40,20 @@ impl Client {
     pub fn new(cluster: &Arc<Cluster>, number: usize) -> Self {
         let (random, cluster) =
             (cluster.world.random(&format!("workload {number}")), Arc::clone(cluster));
-        Self { cluster, random, database: 0, next_timeout: None, node: number, connection: None }
+        Self {
+            cluster,
+            random,
+            database: 0,
+            next_timeout: None,
+            crosses_slots: false,
+            node: number,
+            connection: None,
+        }
+    }
+
+    /// Returns another client of the same node.
+    pub fn twin(&self) -> Self {
+        Self::new(&self.cluster, self.node)
     }
 
     /// Returns a word that no other call returns.
@@ -99,6 +114,9 @@ impl Client {
             Ok(Ok(reply)) => return Ok(Ok(reply)),
             Ok(Err(error)) => match (error.code(), error.detail().unwrap_or_default()) {
                 (Some("BUSYGROUP"), _) => return Ok(Ok(Value::Okay)),
+                (_, text) if text.contains("unlike its draft") => return Err(error.to_string()),
+                // A node that was cut off from the start may not know the cluster's feature level.
+                (Some("CROSSSLOT"), _) if self.crosses_slots => Failure::Refused,
                 (None | Some("UNCERTAIN"), _) => Failure::Unknown,
                 (Some("CLUSTERDOWN" | "TRYAGAIN" | "DISKFULL"), _) => Failure::Refused,
                 (Some("NOSCRIPT"), _) if self.cluster.may_lose_partitions => Failure::Refused,

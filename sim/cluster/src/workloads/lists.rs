@@ -2,7 +2,7 @@
 //! the checks are in `squall_test_support::list_append`.
 
 use super::client::{Client, Failure};
-use super::{Verdict, Workload};
+use super::{Verdict, Workload, drills};
 use crate::plan::Step;
 use redis::{Value, cmd};
 use squall_api::features;
@@ -91,7 +91,8 @@ impl Workload for Lists {
             Vec::from_iter(Form::ALL.iter().map(|&form| (form, self.generator.successes(form))));
         client.cluster.world.note(format!("transactions that succeeded: {successes:?}"));
         let history = self.final_history.get_or_init(|| history);
-        history.check().map_err(|violation| format!("not serializable: {violation}"))
+        history.check().map_err(|violation| format!("not serializable: {violation}"))?;
+        if self.must_cross.get() == Some(&true) { drills::run(client) } else { Ok(()) }
     }
 }
 

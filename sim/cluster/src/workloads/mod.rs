@@ -6,6 +6,7 @@
 
 mod caches;
 mod client;
+mod drills;
 mod floor;
 mod ids;
 mod leavers;

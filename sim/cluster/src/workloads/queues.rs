@@ -2,6 +2,7 @@
 
 use super::client::{Client, Failure, Outcome, parts, words};
 use super::{Verdict, Workload, lock};
+use squall_api::features::CROSS_PARTITION;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::Duration;
@@ -88,7 +89,10 @@ impl Queues {
             (seconds, client.next_timeout) = ("0", Some(Duration::from_millis(300)));
         }
         client.database = database;
-        let (moved, empty) = (format!("{{{key}}}{MOVED}"), format!("{{{key}}}empty"));
+        client.crosses_slots =
+            client.cluster.checker.level() >= CROSS_PARTITION && client.random.chance(0.5);
+        let tag = if client.crosses_slots { client.token() } else { key.to_owned() };
+        let (moved, empty) = (format!("{{{key}}}{MOVED}"), format!("{{{tag}}}empty"));
         let (position, outcome) = match pop {
             "BLMOVE" => (0, client.call(&[pop, key, &moved, "LEFT", "RIGHT", seconds])?),
             _ => (1, client.call(&[pop, &empty, key, seconds])?),

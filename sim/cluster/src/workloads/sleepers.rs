@@ -3,6 +3,7 @@
 use super::Verdict;
 use super::client::Client;
 use crate::cluster::Cluster;
+use squall_api::features::CROSS_PARTITION;
 use std::io::{self, BufRead, BufReader, ErrorKind, Write};
 use std::net::TcpStream;
 use std::sync::Arc;
@@ -26,6 +27,8 @@ impl Sleepers {
         {
             let cluster = Arc::clone(cluster);
             host.start("sleeper", move || {
+                // The feature level rises meanwhile.
+                std::thread::sleep(INTERVAL * (node % 2) as u32);
                 while !pop(&cluster, node).unwrap_or(false) {
                     std::thread::sleep(INTERVAL);
                 }
@@ -58,8 +61,11 @@ impl Sleepers {
 fn pop(cluster: &Cluster, node: usize) -> io::Result<bool> {
     let stream = TcpStream::connect(cluster.traffic.config.nodes[node].redis_address())?;
     stream.set_read_timeout(Some(INTERVAL))?;
+    // With partitions, every other client waits in several.
+    let crosses_slots = node % 2 == 1 && cluster.checker.level() >= CROSS_PARTITION;
+    let others = if crosses_slots { "{a}never {b}never" } else { "" };
     (&stream).write_all(
-        format!("AUTH {}\r\nBLPOP wake-{node} 0\r\n", cluster.traffic.password).as_bytes(),
+        format!("AUTH {}\r\nBLPOP {others} wake-{node} 0\r\n", cluster.traffic.password).as_bytes(),
     )?;
     let (mut replies, mut text) = (BufReader::new(&stream), String::new());
     loop {

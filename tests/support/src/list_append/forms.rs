@@ -1,9 +1,4 @@
-//! The kinds of requests that carry a transaction, and which of them may cross partitions.
-
-/// The forms that must work with keys of several partitions: `CROSSSLOT` is a violation for them,
-/// and a refusal for the others.
-pub const ACROSS_PARTITIONS: &[Form] =
-    &[Form::Single, Form::Mget, Form::ReadingMulti, Form::WritingMulti, Form::WatchedMset];
+//! The kinds of requests that carry a transaction.
 
 /// A way to send a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,10 +18,12 @@ pub enum Form {
     DeclaredScript,
     /// `EVAL` that declares no keys.
     UndeclaredScript,
+    /// `MULTI` with one command, and then such an `EVAL` for the other operations.
+    ScriptInMulti,
 }
 
 impl Form {
-    /// The forms that work in a whole database.
+    /// Each works with keys of any partitions.
     pub const ALL: &[Form] = &[
         Form::Single,
         Form::Mget,
@@ -35,5 +32,6 @@ impl Form {
         Form::WatchedMset,
         Form::DeclaredScript,
         Form::UndeclaredScript,
+        Form::ScriptInMulti,
     ];
 }

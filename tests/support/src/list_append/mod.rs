@@ -15,7 +15,7 @@ mod requests;
 #[cfg(test)]
 mod tests;
 
-pub use forms::{ACROSS_PARTITIONS, Form};
+pub use forms::Form;
 pub use generator::{Generator, Next};
 pub use history::{History, Lists, Moment, Operation};
 pub use requests::{Command, Connection, Reply};

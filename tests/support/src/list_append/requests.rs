@@ -1,7 +1,7 @@
 //! Turns a transaction into Redis commands, and parses the replies. The generator calls it.
 
+use super::Form;
 use super::history::{Lists, Operation, keys_of};
-use super::{ACROSS_PARTITIONS, Form};
 
 /// Runs each argument as a command.
 const SCRIPT: &str = "local replies = {} for index, line in ipairs(ARGV) do local words = {} \
@@ -33,7 +33,7 @@ pub trait Connection {
 
 #[derive(Debug)]
 pub(super) enum Failure {
-    /// A working node has refused the transaction, for a conflict or for its slots.
+    /// A watched key has changed.
     Aborted,
     /// A fault has kept the transaction from running.
     Unavailable,
@@ -48,22 +48,24 @@ pub(super) fn send(
     form: Form,
     operations: &mut [Operation],
 ) -> Result<(), Failure> {
-    let must_work = ACROSS_PARTITIONS.contains(&form) || keys_of(&*operations).len() == 1;
-    let result = match form {
+    match form {
         Form::Single => pipeline(connection, operations),
         Form::Mget => {
             call(connection, &[mget(operations)]).and_then(|reply| store_all(operations, reply))
         }
         Form::ReadingMulti | Form::WritingMulti => multi(connection, operations),
         Form::WatchedMset => watched_mset(connection, operations),
-        Form::DeclaredScript | Form::UndeclaredScript => script(connection, form, operations),
-    };
-    match result {
-        Err(Failure::Invalid(Reply::Error(text))) if !must_work && code(&text) == "CROSSSLOT" => {
-            call(connection, &[words(["UNWATCH"])]).map_err(without_effect)?;
-            Err(Failure::Aborted)
+        Form::DeclaredScript | Form::UndeclaredScript => {
+            call(connection, &[script(form, operations)])
+                .and_then(|reply| store_all(operations, reply))
         }
-        result => result,
+        Form::ScriptInMulti => {
+            let (first, rest) = operations.split_at_mut(1);
+            let mut replies =
+                items(exec(connection, vec![single(&first[0]), script(form, rest)])?, 2)?;
+            store_all(rest, replies.remove(1))?;
+            store_all(first, Reply::Array(replies))
+        }
     }
 }
 
@@ -83,13 +85,7 @@ fn multi(connection: &mut dyn Connection, operations: &mut [Operation]) -> Resul
         [operation] => single(operation),
         reads => mget(reads),
     });
-    let replies = match exec(connection, commands.collect())? {
-        // A lone `MGET` gets its `CROSSSLOT` within the array.
-        Reply::Array(mut replies) if matches!(replies[..], [Reply::Error(_)]) => {
-            return Err(Failure::Invalid(replies.remove(0)));
-        }
-        reply => items(reply, groups.len())?,
-    };
+    let replies = items(exec(connection, commands.collect())?, groups.len())?;
     groups.into_iter().zip(replies).try_for_each(|(group, reply)| match group {
         [operation] => store(operation, reply),
         reads => store_all(reads, reply),
@@ -121,16 +117,11 @@ fn watched_mset(
     }
 }
 
-fn script(
-    connection: &mut dyn Connection,
-    form: Form,
-    operations: &mut [Operation],
-) -> Result<(), Failure> {
+fn script(form: Form, operations: &[Operation]) -> Command {
     let declared = operations.iter().map(Operation::key).filter(|_| form == Form::DeclaredScript);
     let keys = words(declared);
     let lines = operations.iter().map(|operation| single(operation).join(" ")).collect();
-    let eval = [words(["EVAL", SCRIPT, &keys.len().to_string()]), keys, lines].concat();
-    store_all(operations, call(connection, &[eval])?)
+    [words(["EVAL", SCRIPT, &keys.len().to_string()]), keys, lines].concat()
 }
 
 fn is_text(key: &str) -> bool {
@@ -171,6 +162,7 @@ fn call(connection: &mut dyn Connection, commands: &[Command]) -> Result<Reply, 
 fn exchange(connection: &mut dyn Connection, commands: &[Command]) -> Result<Vec<Reply>, Failure> {
     let classify = |reply| match &reply {
         Reply::Error(text) => Err(match code(text) {
+            _ if text.contains("unlike its draft") => Failure::Invalid(reply),
             "UNCERTAIN" => Failure::Uncertain,
             code if UNAVAILABLE.contains(&code) => Failure::Unavailable,
             _ if text.contains("too long to have been kept") => Failure::Uncertain,

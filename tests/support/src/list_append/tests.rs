@@ -181,7 +181,6 @@ impl Connection for Exec {
 #[test]
 fn replies_give_outcomes_or_violations() {
     let error = |text: &str| Reply::Error(text.into());
-    let crossing = (!ACROSS_PARTITIONS.contains(&Form::WritingMulti)).then_some(Outcome::Refused);
     for (text, reply, expected) in [
         ("x+1", Some(Reply::Array(vec![Reply::Integer(1)])), Some(Outcome::Done)),
         ("x+1", Some(error("CLUSTERDOWN no leader")), Some(Outcome::Refused)),
@@ -189,7 +188,7 @@ fn replies_give_outcomes_or_violations() {
         ("x+1", None, Some(Outcome::Uncertain)),
         ("x+1", Some(Reply::Nil), None),
         ("x+1", Some(error("CROSSSLOT")), None),
-        ("x+1 y+2", Some(error("CROSSSLOT")), crossing),
+        ("x+1 y+2", Some(error("CROSSSLOT")), None),
         ("x+1 y+2", Some(Reply::Array(vec![Reply::Integer(1), error("CROSSSLOT")])), None),
     ] {
         let generator = Generator::new(Form::ALL, 0);

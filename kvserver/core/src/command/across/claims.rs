@@ -77,9 +77,7 @@ fn add_keys(set: &mut KeySet, call: &Call, database: &mut u8) {
         return paced(&call.inner).for_each(|inner| add_keys(set, inner, &mut selected));
     }
     if call.is_internal(Internal::Observe) {
-        let KeySet { whole, mut keys } = KeySet::decode(&call.args[1]).unwrap_or_default();
-        set.whole = set.whole.union(whole);
-        return set.keys.append(&mut keys);
+        return set.add(KeySet::decode(&call.args[1]).unwrap_or_default());
     }
     let reach = call.spec.action.reach;
     let mut footprint = Footprint::default();
@@ -148,11 +146,11 @@ impl Participant {
         }
         let mut database = batch.database;
         let can_stop_later = batch.may_postpone || batch.calls.len() == 1;
-        // The delivery itself waits if it must put elements back.
-        let mut calls = batch.calls.iter().filter(|call| Settlement::of(call).is_none());
-        calls.any(|call| {
-            // A script is undone when it meets a lock, but the commands before it are not.
-            call.inner.iter().any(Call::runs_script)
+        // A delivery itself waits if it must put elements back, and a listener takes nothing.
+        let is_exempt = |call| Settlement::of(call).is_some() || call.is_internal(Internal::Listen);
+        batch.calls.iter().filter(|call| !is_exempt(call)).any(|call| {
+            // A script is undone when it meets a lock, but not always the commands before it.
+            (call.inner.iter().any(Call::runs_script) && !batch.may_cross)
                 || (call.runs_script() && !can_stop_later)
                 || self.locks().stop_in(call, mode_of(call), &mut database)
         })

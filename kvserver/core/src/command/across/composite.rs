@@ -4,6 +4,9 @@
 //! A move or a pop only checks types and lengths, so its cost does not grow with the collections.
 //! The other commands run on copies of their values; see `transport.rs`.
 
+use core::ops::Range;
+use core::slice;
+
 use squall_api::features::LEVEL;
 
 use super::transport::{self, Copies};
@@ -85,7 +88,10 @@ impl Composite {
     }
 
     /// `call` must have passed [`Call::check`]. A blocking command does not wait.
-    pub fn replace<Error>(
+    ///
+    /// # Errors
+    /// That of a probe, or a reply that refuses the whole request.
+    pub fn replace<Error: From<Frame>>(
         self,
         (database, call): (u8, &Call),
         setup: &Setup,
@@ -100,6 +106,20 @@ impl Composite {
             Self::ReadStreams => replacing.read_streams(),
             Self::OnCopies => replacing.run_on_copies(setup),
         }
+    }
+}
+
+impl Call {
+    /// Returns a [pop](Composite::PopFirst) with only some of its keys.
+    pub fn with_popped_keys(&self, kept: Range<usize>) -> Call {
+        let first = self.spec.keys[0].positions(&self.args).next().expect("a pop has a key");
+        let (keys, options) = self.args[first..].split_at(self.keys().count());
+        let mut args = [&self.args[..first], &keys[kept.clone()], options].concat();
+        // Unless the keys come first, their number precedes them.
+        if first > 1 {
+            args[first - 1] = kept.len().to_string().into();
+        }
+        Call { spec: self.spec, args, inner: Vec::new() }
     }
 }
 
@@ -151,7 +171,7 @@ struct Replacing<'a, 'p, Error> {
     probe: Probe<'p, Error>,
 }
 
-impl<Error> Replacing<'_, '_, Error> {
+impl<Error: From<Frame>> Replacing<'_, '_, Error> {
     fn read(&mut self, calls: impl IntoIterator<Item = Call>) -> Result<Vec<Frame>, Error> {
         let calls = self.locate(calls);
         (self.probe)(&calls)
@@ -204,20 +224,12 @@ impl<Error> Replacing<'_, '_, Error> {
     }
 
     fn pop_first(&mut self, length: &'static str) -> Result<Replacement, Error> {
-        let args = &self.call.args;
-        let positions = Vec::from_iter(self.call.spec.keys[0].positions(args));
-        let lengths = self.read(positions.iter().map(|at| Call::of(length, &args[*at..=*at])))?;
-        let Some((&at, _)) = positions.iter().zip(lengths).find(|(_, length)| *length != ZERO)
-        else {
-            return Ok(Replacement::none(Frame::NilArray));
-        };
-        let (first, end) = (positions[0], positions[0] + positions.len());
-        let mut pop = self.with_args(&[&args[..first], &args[at..=at], &args[end..]]);
-        // Unless the keys come first, their number precedes them.
-        if first > 1 {
-            pop.args[first - 1] = "1".into();
-        }
-        Ok(self.by([pop], Reply::First))
+        let call = self.call;
+        let lengths = self.read(call.keys().map(|key| Call::of(length, slice::from_ref(key))))?;
+        Ok(match lengths.iter().position(|length| *length != ZERO) {
+            Some(at) => self.by([call.with_popped_keys(at..at + 1)], Reply::First),
+            None => Replacement::none(Frame::NilArray),
+        })
     }
 
     /// `MSETNX` is `MSETEX` with the option `NX`.
@@ -265,17 +277,13 @@ impl<Error> Replacing<'_, '_, Error> {
             return Ok(Replacement { calls: fetches, reply: Reply::Computed });
         }
         let mut copies = Copies::new(setup);
-        let mut added = copies.add(&fetches, (self.probe)(&fetches)?);
-        if added.is_ok() && Composite::finds_keys(call) {
-            added = match copies.further_fetches(call, database) {
-                Ok(fetches) => copies.add(&fetches, (self.probe)(&fetches)?),
-                Err(error) => Err(error),
-            };
+        // Later commands may rely on this one, so its failure must refuse them, too.
+        copies.add(&fetches, (self.probe)(&fetches)?)?;
+        if Composite::finds_keys(call) {
+            let fetches = copies.further_fetches(call, database)?;
+            copies.add(&fetches, (self.probe)(&fetches)?)?;
         }
-        let (reply, mut calls) = match added {
-            Ok(()) => copies.run(call, database),
-            Err(error) => return Ok(Replacement::none(error)),
-        };
+        let (reply, mut calls) = copies.run(call, database);
         if call.is_query() {
             // A client's cache tracks only what a piece reads.
             calls.push((database, Call::of("touch", &call.args[1..2])));

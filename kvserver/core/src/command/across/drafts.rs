@@ -1,8 +1,9 @@
 //! The requests to a draft; see `state_machine/drafts.rs`.
 
 use crate::command::prelude::*;
-use crate::command::{Batch, Call, Internal, Random};
+use crate::command::{Batch, Call, Internal, Random, flag};
 use crate::cross::{AttemptId, Encoded, encoded_struct};
+use crate::store::Store;
 
 /// The argument of `draft`. Its reply is the number of bytes that the request has written, or nil
 /// if the lock or the draft is lost.
@@ -10,11 +11,13 @@ pub struct DraftRequest {
     pub attempt: AttemptId,
     /// The log time of the transaction.
     pub time_ms: u64,
-    /// How many requests the draft must have run. Those that only test guards do not count.
+    /// A higher one replaces the draft, because a script begins again.
+    pub edition: u64,
+    /// How many requests that edition must have run. Those that only test guards do not count.
     pub earlier_requests: u64,
 }
 
-encoded_struct!(DraftRequest { attempt, time_ms, earlier_requests });
+encoded_struct!(DraftRequest { attempt, time_ms, edition, earlier_requests });
 
 impl DraftRequest {
     /// `batch` has one transaction, either with guards or with commands.
@@ -39,6 +42,16 @@ impl Call {
     /// `names` are those of its writes.
     pub fn drafted(names: impl IntoIterator<Item = &'static str>) -> Call {
         Call::internal(Internal::Drafted, names.into_iter().map(Bytes::from))
+    }
+
+    /// Whether its `reply` from a draft has a version, which will be another in the log.
+    pub fn shows_drafted_version(&self, reply: &Frame) -> bool {
+        match reply {
+            _ if !self.spec.has(flag::VERSIONS) => false,
+            Frame::Integer(number) => *number >= Store::DRAFT_REVISION as i64,
+            Frame::Array(items) => items.iter().any(|item| self.shows_drafted_version(item)),
+            _ => false,
+        }
     }
 
     /// Returns the names of [`Call::drafted`], if this transaction ends with it.

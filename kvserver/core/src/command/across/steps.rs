@@ -1,11 +1,11 @@
 //! The batches that carry the protocol's steps. The first call is the step, and its reply the
 //! [`Ack`]. The piece of a Commit or a Finish follows as one transaction.
 //!
-//! Three commands carry steps. They differ only in their flags, by which the leader admits a Lock
-//! as it would admit the transaction's commands. Nothing may refuse the pieces after that.
+//! Four commands carry steps. They differ only in their flags, by which the leader admits a Lock
+//! as it would admit the transaction's commands. After that no piece is refused as a whole.
 
 use crate::command::prelude::*;
-use crate::command::{Batch, Call, Internal, flag};
+use crate::command::{Batch, Call, Internal, Waiting, flag};
 use crate::cross::{Ack, Encoded, IfLocked, KeySet, Step};
 
 impl Step {
@@ -16,15 +16,25 @@ impl Step {
 
     /// Returns the batch of a Lock for the commands of `request`.
     pub fn to_batch_for(&self, request: &Batch) -> Batch {
-        let command = if request.has(flag::DENYOOM) {
+        let writes =
+            request.all_calls().any(|call| !call.is_transaction() && call.has(flag::WRITE));
+        // A blocking move needs no memory.
+        let command = if request.has(flag::DENYOOM) && request.waiting == Waiting::Never {
             Internal::GrowingStep
-        } else if request.all_calls().any(|call| !call.is_transaction() && call.has(flag::WRITE)) {
+        } else if request.has(flag::LUA) && !writes {
+            Internal::ScriptStep
+        } else if writes {
             Internal::WritingStep
         } else {
             Internal::Step
         };
         let calls = vec![Call::internal(command, [self.encode()])];
-        Batch { calls, caller: request.caller.clone(), ..Batch::default() }
+        Batch {
+            calls,
+            caller: request.caller.clone(),
+            database: request.database,
+            ..Batch::default()
+        }
     }
 
     pub fn with_piece(&self, mut piece: Batch) -> Batch {
@@ -60,14 +70,17 @@ impl Batch {
         self.calls.first()?.step()
     }
 
-    /// Whether a write has a piece, which runs despite any limit.
+    /// Whether a write has a piece, which the leader admits despite any limit.
     pub fn has_piece(&self) -> bool {
         self.is_across() && self.calls.len() > 1
     }
 
     /// Whether the request waits for its turn after it has met a lock.
     pub fn waits_for_locks(&self) -> bool {
-        !matches!(self.step(), Some(Step::Lock { if_locked: IfLocked::Fail, .. }))
+        !matches!(
+            self.step(),
+            Some(Step::Lock { if_locked: IfLocked::Fail | IfLocked::Overtake, .. })
+        )
     }
 }
 

@@ -3,7 +3,8 @@
 //! ```text
 //! database       u8
 //! flags          u8       bit 0: RESP3; bits 1 and 2: the variant of `Waiting`; bit 3: a caller;
-//!                         bit 4, only in a partition: the node has sought its scripts
+//!                         bit 4, only in a partition: the node has sought its scripts;
+//!                         bit 5, from feature level 7 on: it may cross partitions
 //! waiting        varints  `Allowed`: node id, run, token. `Absent`: a count, then node id and run
 //! caller         varints  from feature level 5 on: run, client, tracks reads, length; the user.
 //!                         In a partition, tracks reads plus twice the user's bytes elsewhere
@@ -29,6 +30,7 @@ const WAITING_CANCEL: u8 = 2 << 1;
 const WAITING_ABSENT: u8 = 3 << 1;
 const HAS_CALLER: u8 = 1 << 3;
 const HAS_SOUGHT_SCRIPTS: u8 = 1 << 4;
+const MAY_CROSS: u8 = 1 << 5;
 
 /// Counts are untrusted: beyond these, memory grows only with the items that are present.
 const RESERVED_CALLS_MAX: usize = 16;
@@ -67,6 +69,9 @@ impl Batch {
         if self.caller.is_some() {
             flags |= HAS_CALLER;
         }
+        if self.may_cross {
+            flags |= MAY_CROSS;
+        }
         if self.has_sought_scripts {
             flags |= HAS_SOUGHT_SCRIPTS;
         }
@@ -97,7 +102,8 @@ impl Batch {
             return None;
         }
         let protocol = if flags & IS_RESP3 == 0 { Protocol::Resp2 } else { Protocol::Resp3 };
-        let waiting = Waiting::take(flags & !(IS_RESP3 | HAS_CALLER | HAS_SOUGHT_SCRIPTS), rest)?;
+        let waiting =
+            Waiting::take(flags & !(IS_RESP3 | HAS_CALLER | HAS_SOUGHT_SCRIPTS | MAY_CROSS), rest)?;
         let caller =
             if flags & HAS_CALLER == 0 { None } else { Some(Arc::new(Caller::take(rest)?)) };
         let trial_steps = take_varint(rest)?;
@@ -111,6 +117,7 @@ impl Batch {
             trial_steps: may_postpone.then_some(trial_steps),
             is_untouching: false,
             has_sought_scripts: flags & HAS_SOUGHT_SCRIPTS != 0,
+            may_cross: flags & MAY_CROSS != 0,
             calls: Vec::new(),
         })
     }

@@ -4,7 +4,7 @@ mod encoding;
 
 use alloc::sync::Arc;
 
-use squall_api::features::{LEVEL_FIRST, TYPES, USERS};
+use squall_api::features::{CROSS_PARTITION, LEVEL_FIRST, TYPES, USERS};
 
 use super::prelude::*;
 use super::{Call, Flags};
@@ -27,7 +27,8 @@ pub enum Waiting {
     /// A blocking command that finds nothing replies as after a timeout.
     #[default]
     Never,
-    /// Its only call may wait. The owner finds the connection by the token.
+    /// Its only call may wait. The owner finds the connection by the token. A transaction never
+    /// waits, but the pop at its start is delivered as that of a blocking command is.
     Allowed { owner: Owner, token: u64 },
     /// Repeats such a request, and ends its wait.
     Cancel,
@@ -72,6 +73,8 @@ pub struct Batch {
     /// The node has searched the other partitions for the scripts that this one lacks; see
     /// [`Stop::UnknownScript`](crate::state_machine::Stop::UnknownScript).
     pub has_sought_scripts: bool,
+    /// Its scripts and waits may use any slots. Its node continues those that leave the partition.
+    pub may_cross: bool,
     pub calls: Vec<Call>,
 }
 
@@ -105,7 +108,9 @@ impl Batch {
 
     /// Returns the lowest feature level at which all members understand it.
     pub fn level(&self) -> u32 {
-        let of_head = if self.caller.is_some() {
+        let of_head = if self.may_cross {
+            CROSS_PARTITION
+        } else if self.caller.is_some() {
             USERS
         } else if self.database != 0 || self.waiting != Waiting::Never {
             TYPES

@@ -46,6 +46,13 @@ impl Settlement {
     }
 }
 
+impl Call {
+    /// Whether it undoes a move or a read, whose keys must still share a partition.
+    pub fn puts_back_several(&self) -> bool {
+        self.is_internal(Internal::Unmove) || self.is_internal(Internal::Unread)
+    }
+}
+
 /// `settle key <back|"">` in a batch that names no delivery. The state machine runs the others.
 pub(super) fn settle(_: &[Bytes]) -> Parsed<impl Update> {
     Ok(|_: &mut Writer| Ok(Frame::Integer(0)))

@@ -169,8 +169,12 @@ fn second_round_shows_expiries_as_of_the_common_time() {
 #[test]
 fn draft_keeps_its_writes_private_and_needs_its_lock_and_each_request_once() {
     let draft = |replicas: &mut Replicas, earlier_requests, lines| {
-        let request =
-            DraftRequest { attempt: attempt(), time_ms: replicas.now_ms, earlier_requests };
+        let request = DraftRequest {
+            edition: 0,
+            attempt: attempt(),
+            time_ms: replicas.now_ms,
+            earlier_requests,
+        };
         let calls = vec![guarded(0, core::iter::empty(), batch(lines).calls).unwrap()];
         let batch = request.before(Batch { calls, ..Batch::default() });
         show(&replicas.machines[0].query_draft(&batch, 100).replies[1])

@@ -49,7 +49,7 @@ impl Delivery {
     fn put_back(self, db: &mut Writer) -> Frame {
         let Batch { database, calls, .. } = &self.undo;
         // A split has separated the keys of a move or a read, whose elements are still stored.
-        if !Footprint::of(calls, *database).fits(&db.store.placement.partition) {
+        if !Footprint::of(calls, *database).lies_in(&db.store.placement.partition) {
             return Frame::OK;
         }
         let selected = db.store.selected_index();

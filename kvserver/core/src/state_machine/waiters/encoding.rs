@@ -5,7 +5,7 @@
 //! owners         their number, then for each: node id, run
 //! waiters        oldest first, up to the end:
 //!   client id      16 bytes, little-endian
-//!   type           u8; with its highest bit, the time of the retry follows
+//!   type           u8; bit 6: a listener; with bit 7, the time of the retry follows
 //!   seq, deadline, time of the suspension
 //!   keys           their number, then for each: length, bytes
 //!   batch          length, then see command/batch/encoding.rs
@@ -17,7 +17,7 @@ use squall_raft_core::bugs::{Bug, planted};
 use super::{Waiter, Waiters};
 use crate::codec::{put_bytes, put_varint, take_slice, take_varint};
 use crate::command::prelude::*;
-use crate::command::{Batch, Owner};
+use crate::command::{Batch, Listener, Owner};
 
 const NO_TIME: u64 = u64::MAX;
 /// In the type, from feature level 6 on.
@@ -91,7 +91,7 @@ impl Waiter {
             keys.push(whole.slice_ref(take_slice(rest)?));
         }
         let batch = Batch::decode(whole, take_slice(rest)?)?;
-        if !matches!(&batch.calls[..], [call] if call.may_block()) {
+        if !matches!(&batch.calls[..], [call] if call.may_block() || Listener::of(call).is_some()) {
             return None;
         }
         let request = (client_id, seq);

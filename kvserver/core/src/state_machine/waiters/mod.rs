@@ -9,9 +9,12 @@
 //! no waiter is served before the leader has checked them all. A suspended waiter keeps its place,
 //! and resumes when its node repeats the request. What its waiters have taken until the leader
 //! notices the death returns (`deliveries.rs`).
+//!
+//! A client whose keys are in several partitions waits through `listeners.rs`.
 
 mod deliveries;
 mod encoding;
+mod listeners;
 mod serve;
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -54,7 +57,7 @@ pub struct Wakeup {
 pub enum WakeupCause {
     /// The wait has ended. The reply may have a receipt; see `command/receipt.rs`.
     Reply(Frame),
-    /// The waiter is suspended until its node repeats the request.
+    /// The waiter is suspended, or the listener woken, until its node repeats the request.
     Suspended,
 }
 
@@ -94,7 +97,8 @@ fn kept_caller(db: &Writer, batch: &Batch) -> Option<Arc<Caller>> {
 #[derive(Clone, Debug)]
 struct Waiter {
     request: RequestId,
-    /// Invariant: has one call, which may block. It gets a caller by a request at feature level 7.
+    /// Invariant: has one call, which may block or listens. It gets a caller by a request at
+    /// feature level 7.
     batch: Batch,
     keys: Vec<Bytes>,
     /// The [`Type`] that it waits for.
@@ -228,6 +232,10 @@ impl Waiters {
 
     /// Ends a wait with `reply`.
     pub fn finish(&mut self, ticket: Ticket, reply: Frame, sessions: &mut Sessions, now_ms: u64) {
+        if self.all[&ticket].listens() {
+            let listener = self.end_listener(ticket);
+            return self.wakeups.push(listener.wakeup(WakeupCause::Suspended));
+        }
         let waiter = self.remove(ticket);
         let (client_id, seq) = waiter.request;
         let kept = if planted(Bug::WaiterReplyNotKept) { &Frame::NilArray } else { &reply };
@@ -284,7 +292,7 @@ impl Waiters {
         self.mark_databases_ready(|_| true);
     }
 
-    /// Moves each waiter to the child that has its keys. A wait that fits none ends with an error.
+    /// Moves each waiter to the child that has its keys. A wait that fits none ends.
     pub fn divide(
         &mut self,
         children: &[Partition],
@@ -296,9 +304,13 @@ impl Waiters {
         for ticket in paced(Vec::from_iter(self.all.keys().copied())) {
             let batch = &self.all[&ticket].batch;
             let footprint = Footprint::of(&batch.calls, batch.database);
-            match children.iter().position(|child| footprint.fits(child)) {
+            let fits = if batch.may_cross { Footprint::lies_in } else { Footprint::fits };
+            match children.iter().position(|child| fits(&footprint, child)) {
                 Some(_) if planted(Bug::WaitersLostInSplit) => drop(self.remove(ticket)),
                 Some(child) => divided[child].push(self.remove(ticket)),
+                None if batch.may_cross => {
+                    self.finish(ticket, batch.calls[0].scattered(), sessions, now_ms)
+                }
                 None => self.finish(ticket, footprint.refusal(), sessions, now_ms),
             }
         }

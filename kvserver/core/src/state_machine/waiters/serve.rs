@@ -3,6 +3,7 @@
 
 use alloc::collections::BTreeSet;
 
+use squall_raft_core::bugs::{Bug, planted};
 use squall_raft_core::types::Term;
 
 use super::{DatabaseKey, QueueId, Ticket, Waited, Waiters};
@@ -43,6 +44,7 @@ impl Waiters {
             db.store.select(at.database.into());
             for value_type in AWAITED_TYPES {
                 self.serve_queue(db, &at, value_type, sessions);
+                self.wake_listeners(db, &at, value_type);
             }
         }
         db.store.select(selected);
@@ -68,7 +70,9 @@ impl Waiters {
                 return;
             }
             let waiter = &self.all[&ticket];
-            if db.store.locks().stop(&waiter.batch.calls[0], at.database) {
+            if db.store.locks().stop(&waiter.batch.calls[0], at.database)
+                && !planted(Bug::WaiterIgnoresLock)
+            {
                 self.has_met_lock = true;
                 continue;
             }
@@ -97,7 +101,7 @@ impl Waiters {
         }
     }
 
-    fn first_in_queue(&self, queue: &QueueId, from: Ticket) -> Option<Ticket> {
+    pub(super) fn first_in_queue(&self, queue: &QueueId, from: Ticket) -> Option<Ticket> {
         let mut waiting = self.by_queue.range((queue.clone(), from)..(queue.clone(), Ticket::MAX));
         waiting.next().map(|&(_, ticket)| ticket)
     }

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use squall_kvserver_core::command::{Demand, flag};
-use squall_kvserver_core::cross::Step;
+use squall_kvserver_core::cross::{IfLocked, Step};
 
 use super::{Leader, Write};
 use crate::node::replica::{Waited, visit};
@@ -25,7 +25,9 @@ impl Leader {
         let result = shared.node.gauges.cross.lock_waits.measure(|| {
             while started.elapsed() < WAIT_MAX && shared.is_leader() {
                 let waited = place.wait(STANDSTILL_MAX, |inspection| {
-                    visit(&shared.group, |machine| inspection(machine.participant()));
+                    visit(&shared.group, |machine| {
+                        inspection(machine.participant(), machine.log_time_ms())
+                    });
                 });
                 // A script waits for all locks, and the one that stays may not be in its way.
                 let executed = match waited {
@@ -51,8 +53,10 @@ impl Leader {
     #[inline]
     pub(super) fn would_overtake(&self, Write { request, has_turn, .. }: &Write) -> bool {
         let queue = &self.shared.gauges.lock_queue;
-        let overtakes =
-            |step| matches!(step, Step::Lock { claim, .. } if queue.is_overtaken_by(&claim));
+        let overtakes = |step| {
+            matches!(step, Step::Lock { claim, if_locked, .. }
+                if if_locked != IfLocked::Overtake && queue.is_overtaken_by(&claim))
+        };
         queue.is_used() && !has_turn && request.batch.step().is_some_and(overtakes)
     }
 }

@@ -298,13 +298,15 @@ impl Leader {
     }
 
     /// Evicts keys from a full store, if one of `batches` may need memory.
-    fn make_room<'a>(&self, mut batches: impl Iterator<Item = &'a Batch>) -> Memory {
+    fn make_room<'a>(&self, batches: impl Iterator<Item = &'a Batch>) -> Memory {
         let Some(reason) = self.memory.refusal() else { return Memory::Available };
-        // Nothing can be evicted now. A write that meets the lock is admitted again after it.
-        if self.shared.gauges.is_wholly_locked() && self.memory.eviction_order().is_some() {
+        let needy = Vec::from_iter(batches.filter(|batch| may_need_memory(batch)));
+        // Perhaps nothing can be evicted now. A write that meets the lock is admitted again after it.
+        let meets_lock = |batch: &&Batch| self.shared.gauges.is_wholly_locked(batch.database);
+        if needy.iter().any(meets_lock) && self.memory.eviction_order().is_some() {
             return Memory::Available;
         }
-        match batches.any(may_need_memory).then(|| self.evict()) {
+        match (!needy.is_empty()).then(|| self.evict()) {
             Some(Ok(Eviction::MadeRoom)) => Memory::Available,
             Some(Err(failure)) => Memory::NotEvicted(failure),
             Some(Ok(_)) | None => Memory::Full(reason),

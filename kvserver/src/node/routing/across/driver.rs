@@ -2,23 +2,23 @@
 //!
 //! The first attempt locks all partitions at once, and never waits. After a conflict the node
 //! releases its locks, and takes them in the order of the groups. So no wait is part of a cycle.
-//! An attempt never waits for an election while it holds locks.
+//! Before its Commit, an attempt never waits for an election while it holds locks.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
+use squall_api::partitions::GroupId;
 use squall_client::execute::ExecuteFailure;
 use squall_kvserver_core::command::{Batch, Call, Footprint, Stamp, flag};
 use squall_kvserver_core::cross::{
     Ack, AttemptId, Claim, IfLocked, KeySet, Mode, Position, Step, Verdict,
 };
-use squall_kvserver_core::state_machine::BatchOutcome;
 use squall_kvserver_frontend::{BatchKind, ClientSession, IsWanted, Route};
 use squall_resp::Frame;
 
-use super::spread::keys_by_group;
+use super::spread::{KeysByGroup, keys_by_group, to_claims};
 use crate::node::request::{NO_LEADER, Request};
 use crate::node::routing::part::{Part, Successor};
 use crate::node::routing::routes::Routes;
@@ -28,7 +28,7 @@ use crate::node::routing::table::RoutingTable;
 /// For how long the locks of a node that has failed stay. An attempt that was too slow for its
 /// lease gets twice as long the next time.
 const LEASE_MIN: Duration = Duration::from_millis(500);
-const LEASE_MAX: Duration = Duration::from_secs(16);
+const LEASE_MAX: Duration = Duration::from_secs(32);
 /// How long a request searches for a leader while its attempt holds locks.
 const SEARCH_MAX: Duration = Duration::from_millis(50);
 /// Only faults make a request need more than a few attempts.
@@ -50,6 +50,12 @@ pub(super) enum Setback {
 impl From<ExecuteFailure> for Setback {
     fn from(failure: ExecuteFailure) -> Self {
         Setback::Failed(failure)
+    }
+}
+
+impl From<Frame> for Setback {
+    fn from(reply: Frame) -> Self {
+        Setback::Refused(reply)
     }
 }
 
@@ -79,10 +85,24 @@ pub(super) enum LeaderWait {
 /// The locks of one attempt.
 pub(super) struct Held {
     pub attempt: AttemptId,
-    /// The partitions that may have one, in the order of their groups.
+    /// The partitions that may have one.
     pub routes: Vec<Route>,
     /// The replies of those that have granted it.
     pub grants: Vec<Ack>,
+    /// No lease has begun earlier.
+    pub leased_at: Instant,
+}
+
+impl Held {
+    pub fn has(&self, group: GroupId) -> bool {
+        self.routes.iter().any(|route| route.group == group)
+    }
+
+    fn include(&mut self, route: Route) {
+        if !self.has(route.group) {
+            self.routes.push(route);
+        }
+    }
 }
 
 /// Drives one request.
@@ -94,7 +114,7 @@ pub(super) struct Driver<'a> {
     if_locked: IfLocked,
     /// An earlier attempt has not reached some leader.
     has_missed_leader: bool,
-    /// What an earlier attempt has found that the request writes, for the limits on memory.
+    /// What the drafts have shown that the request writes, for the limits on memory.
     pub expected_bytes: u64,
 }
 
@@ -121,15 +141,12 @@ pub(super) fn claims_of(
     routes: &Routes,
     request: &Batch,
     mode: Mode,
+    add_further: impl FnOnce(&mut KeysByGroup),
 ) -> Result<Vec<(Route, Claim)>, Setback> {
     let refusal = || Setback::Refused(Footprint::of(&request.calls, request.database).refusal());
-    let all = keys_by_group(routes, request).ok_or_else(refusal)?.into_iter();
-    Ok(all.map(|(group, keys)| (routes.route_to(group), Claim { mode, keys })).collect())
-}
-
-/// Makes the result of [`Driver::retry`] the outcome of a client's `request`.
-pub(super) fn outcome_of(result: Result<Vec<Frame>, Frame>, request: &Batch) -> BatchOutcome {
-    result.map_or_else(|error| BatchOutcome::refused(error, request), BatchOutcome::complete)
+    let mut all = keys_by_group(routes, request).ok_or_else(refusal)?;
+    add_further(&mut all);
+    if all.is_empty() { Err(refusal()) } else { Ok(to_claims(routes, all, mode)) }
 }
 
 impl<'a> Driver<'a> {
@@ -246,10 +263,11 @@ impl<'a> Driver<'a> {
         }
         let attempt =
             self.table.attempts.next(self.table.node.front_state.owner, claims[0].0.group);
-        let mut held = Held { attempt, routes: Vec::new(), grants: Vec::new() };
+        let mut held =
+            Held { attempt, routes: Vec::new(), grants: Vec::new(), leased_at: Instant::now() };
         let at_once = if self.if_locked == IfLocked::Fail { claims.len() } else { 1 };
         for next in claims.chunks(at_once) {
-            if let Err(setback) = self.add_locks(&mut held, next, request) {
+            if let Err(setback) = self.add_locks(&mut held, next, request, self.if_locked) {
                 self.release(held, None);
                 return Err(setback);
             }
@@ -257,18 +275,34 @@ impl<'a> Driver<'a> {
         Ok(held)
     }
 
-    fn add_locks(
+    /// Adds to the locks of an attempt. It never waits, since it cannot keep the groups' order.
+    pub fn lock_further(
         &mut self,
         held: &mut Held,
         claims: &[(Route, Claim)],
         request: &Batch,
     ) -> Result<(), Setback> {
+        self.add_locks(held, claims, request, IfLocked::Fail)
+    }
+
+    /// Whether half of an attempt's lease has passed.
+    pub fn must_renew(&self, held: &Held) -> bool {
+        2 * held.leased_at.elapsed() >= self.lease
+    }
+
+    fn add_locks(
+        &mut self,
+        held: &mut Held,
+        claims: &[(Route, Claim)],
+        request: &Batch,
+        if_locked: IfLocked,
+    ) -> Result<(), Setback> {
         let growing = request.all_calls().filter(|call| call.spec.has(flag::DENYOOM));
         let added_bytes = self.expected_bytes.max(growing.map(argument_bytes).sum());
         let (attempt, lease_ms) = (held.attempt, self.lease.as_millis() as u64);
-        let (if_locked, uses_values) =
-            (self.if_locked, request.calls.iter().any(Call::uses_values));
+        let uses_values = request.calls.iter().any(Call::uses_values);
         let locks = claims.iter().cloned().map(|(route, claim)| {
+            let if_locked = if held.has(route.group) { IfLocked::Overtake } else { if_locked };
             let lock = Step::Lock { attempt, claim, lease_ms, if_locked, added_bytes, uses_values };
             (route, lock.to_batch_for(request))
         });
@@ -278,13 +312,13 @@ impl<'a> Driver<'a> {
         {
             match self.ack_of(sent) {
                 Ok((ack, _)) if ack.verdict == Verdict::Granted => {
-                    held.routes.push(*route);
+                    held.include(*route);
                     held.grants.push(ack);
                 }
                 Ok(_) => result = result.and(Err(Setback::Outdated)),
                 // The lock is in doubt, but the transaction is not.
                 Err(Setback::Failed(ExecuteFailure::Indefinite(_))) => {
-                    held.routes.push(*route);
+                    held.include(*route);
                     result = Err(NO_LEADER.into());
                 }
                 Err(setback) => result = result.and(Err(setback)),

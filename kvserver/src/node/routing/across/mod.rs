@@ -5,31 +5,42 @@
 //! | file | job |
 //! |---|---|
 //! | `spread.rs` | Finds the partitions of each command, and the keys to lock. |
-//! | `plan.rs` | Divides the commands among the partitions, and joins their replies. |
+//! | `plan.rs`, `piece.rs`, `source.rs` | Divides the commands, and joins their replies. |
 //! | `read.rs` | Reads several partitions at one moment: for clients, backups and exports. |
 //! | `write.rs` | Commits a transaction. |
-//! | `driver.rs` | What both need: rounds of requests, locks, and further attempts. |
+//! | `drafts.rs`, `script.rs` | Runs its commands before that, and locks what its scripts find. |
+//! | `driver.rs` | What all need: rounds of requests, locks, and further attempts. |
 //! | `settle.rs` | Drops outboxes, and completes the transactions of nodes that have failed. |
 
+mod drafts;
 mod driver;
+mod piece;
 mod plan;
 mod read;
+mod script;
 mod settle;
+mod source;
 mod spread;
 mod write;
 
 use squall_api::features;
-use squall_kvserver_core::command::{Composite, Footprint, Setup, flag};
+use squall_kvserver_core::command::{Composite, Footprint, Place, Setup, Waiting, flag};
+use squall_kvserver_core::state_machine::{BatchOutcome, Stop};
 use squall_kvserver_frontend::{ClientSession, IsWanted};
 
 use self::driver::Driver;
+pub(super) use self::script::SCRIPT_TIME_MAX;
 use super::dispatch::{Dispatched, Dispatcher};
 use super::numbering::Numbering;
 use super::part::{Part, Successor};
 use super::routes::Target;
 use super::send::Sent;
 use super::table::RoutingTable;
+use crate::node::parallel::with_stack;
 use crate::node::request::Request;
+
+/// For Lua, and for the requests that its calls make.
+const SCRIPT_STACK_BYTES: usize = squall_script::STACK_BYTES_MIN + (1 << 20);
 
 impl RoutingTable {
     /// Whether all members know the protocol.
@@ -67,12 +78,26 @@ impl Dispatcher {
             let route = routes.route_to(group);
             let part = Part { request: request.clone(), route, successor: Successor::All };
             let numbering = &mut Numbering::Pooled(connection);
-            if let Sent::Done(executed) = table.send(&part, numbering, is_wanted)? {
-                return Ok(executed.outcome);
+            if let sent @ Sent::Done(_) = table.send(&part, numbering, is_wanted)? {
+                return self.finish(&part, sent, connection, is_wanted);
             }
         }
+        if batch.waiting != Waiting::Never && !batch.calls[0].is_transaction() {
+            return Ok(BatchOutcome::complete(vec![batch.calls[0].scattered()]));
+        }
+        self.transact(request, None, connection, is_wanted)
+    }
+
+    /// Runs the protocol. A script is known to need the partition of `place`.
+    pub(super) fn transact(
+        &self,
+        request: &Request,
+        place: Option<Place>,
+        connection: &mut ClientSession,
+        is_wanted: IsWanted,
+    ) -> Dispatched {
+        let (table, batch) = (&self.table, &request.batch);
         let gauges = &table.node.gauges.cross;
-        let mut driver = Driver::new(table, connection, is_wanted);
         let setup = Setup {
             time_ms: 0,
             protocol: batch.protocol,
@@ -81,9 +106,22 @@ impl Dispatcher {
             copied_bytes_max: self.limits.request_bytes_max,
             hash_key: self.hash_key,
         };
-        match request.is_read() && !batch.calls.iter().any(Composite::finds_keys) {
-            true => gauges.reads.measure(|| driver.read(batch, setup)),
-            false => gauges.writes.measure(|| driver.write(batch, setup)),
+        let has_scripts = batch.has(flag::LUA);
+        let mut run = |is_wanted: IsWanted| {
+            let mut driver = Driver::new(table, connection, is_wanted);
+            if request.is_read() && !has_scripts && !batch.calls.iter().any(Composite::finds_keys) {
+                gauges.reads.measure(|| driver.read(batch, setup))
+            } else {
+                gauges.writes.measure(|| driver.write(request, place, setup))
+            }
+        };
+        if !has_scripts {
+            return run(is_wanted);
         }
+        let outcome = with_stack(SCRIPT_STACK_BYTES, is_wanted, run)?;
+        if outcome.stop != Some(Stop::UnknownScript) {
+            return Ok(outcome);
+        }
+        self.transact(&self.with_sought_scripts(request, is_wanted)?, place, connection, is_wanted)
     }
 }

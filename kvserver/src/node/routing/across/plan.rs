@@ -2,20 +2,21 @@
 //! no clock, lock or socket.
 //!
 //! A command goes into the pieces unread, unless its replacement depends on the data. Then the
-//! partitions' drafts run the writes so far, and the probes of that command.
+//! partitions' drafts run the writes so far, and the probes of that command. The calls of a script
+//! run there one by one.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::mem;
 
 use squall_api::partitions::GroupId;
-use squall_kvserver_core::command::{
-    Batch, Call, Guard, Located, Merge, Replacement, Setup, flag, guarded,
-};
+use squall_kvserver_core::command::{Batch, Call, Located, Setup, flag};
 use squall_kvserver_core::host::paced;
-use squall_resp::Frame;
+use squall_resp::{Frame, Protocol};
 
 use super::driver::{Setback, argument_bytes};
-use super::spread::{Spread, commands_of, selects, spread};
-use crate::node::routing::merge::merge_replies;
+use super::piece::{Piece, as_transaction, with_selects, without_selects};
+use super::source::{Scripted, Source, checksum};
+use super::spread::{Spread, commands_of, spread};
 use crate::node::routing::routes::Routes;
 
 const TOO_LARGE: Frame = Frame::error(
@@ -27,150 +28,176 @@ const TOO_LARGE: Frame = Frame::error(
 pub(super) type RunInDrafts<'a> =
     &'a mut dyn FnMut(Vec<(GroupId, Batch)>) -> Result<Vec<(u64, Frame)>, Setback>;
 
-/// Where the reply to a command comes from. A partition's replies are in the order of its calls.
-enum Source {
-    Select,
-    One(GroupId),
-    /// The partition of each key.
-    ByKey(Vec<GroupId>),
-    Each(Vec<GroupId>, Merge),
-    Replaced(Replacement),
-}
+/// A call with its partition.
+type Placed = (GroupId, Located);
 
 pub(super) struct Plan<'a> {
     routes: &'a Routes,
     request: &'a Batch,
     /// One for each command.
     sources: Vec<Source>,
-    /// Invariant: not empty.
+    home: GroupId,
     pieces: BTreeMap<GroupId, Piece>,
     /// What the drafts have written.
     drafted_bytes: u64,
+    /// Some write depends on what the drafts have shown.
+    is_drafted: bool,
+    /// The calls of the script that runs. Invariant: they are the last ones of their pieces.
+    scripted: Vec<Scripted>,
+    /// The arguments of the calls of all scripts. A write without effect counts only here.
+    scripted_bytes: u64,
     /// See [`Call::drafted`].
     last_call: Option<Call>,
 }
 
-/// The calls of one partition.
-#[derive(Default)]
-struct Piece {
-    calls: Vec<Located>,
-    /// Its draft has the effects of this many.
-    drafted: usize,
-    /// The size of the replacements among the others.
-    replacement_bytes: u64,
-    /// The others include a write of the client, which may be of any size.
-    has_unmeasured_write: bool,
-}
-
-impl Piece {
-    /// Returns the writes that its draft lacks, and must now get.
-    fn take_undrafted(&mut self) -> Vec<Located> {
-        (self.replacement_bytes, self.has_unmeasured_write) = (0, false);
-        let new = &self.calls[std::mem::replace(&mut self.drafted, self.calls.len())..];
-        new.iter().filter(|(_, call)| !call.is_query()).cloned().collect()
-    }
-}
-
-/// Returns the calls with a `SELECT` before each change of the database.
-fn with_selects<'a>(calls: impl IntoIterator<Item = &'a Located>, mut selected: u8) -> Vec<Call> {
-    let mut all = Vec::new();
-    for (database, call) in paced(calls) {
-        if std::mem::replace(&mut selected, *database) != *database {
-            all.push(Call::of("select", &[database.to_string().into()]));
-        }
-        all.push(call.clone());
-    }
-    all
-}
-
-/// Drops the replies to the `SELECT`s of [`with_selects`].
-fn without_selects<'a>(
-    calls: impl IntoIterator<Item = &'a Located>,
-    mut selected: u8,
-    replies: Vec<Frame>,
-) -> impl Iterator<Item = Frame> {
-    let mut replies = replies.into_iter();
-    calls.into_iter().map_while(move |(database, _)| {
-        replies.nth(usize::from(std::mem::replace(&mut selected, *database) != *database))
-    })
-}
-
-fn as_transaction(batch: Batch, guards: Vec<Guard>) -> Batch {
-    let transaction = guarded(batch.database, guards.into_iter(), batch.calls);
-    Batch { calls: vec![transaction.expect("the table has the command")], ..batch }
-}
-
-/// Returns the transactions that test the watched keys of each partition.
-pub(super) fn guards_by_group(routes: &Routes, request: &Batch) -> Vec<(GroupId, Batch)> {
-    let mut all = BTreeMap::<_, Vec<_>>::new();
-    for guard in paced(request.calls[0].guards(request.database)) {
-        all.entry(routes.group_of_key(guard.database, &guard.key)).or_default().push(guard);
-    }
-    all.into_iter().map(|(group, own)| (group, as_transaction(Batch::default(), own))).collect()
-}
-
 impl<'a> Plan<'a> {
-    /// Makes a piece for each of `groups`, which are those of `keys_by_group`.
-    pub fn new(
-        routes: &'a Routes,
-        request: &'a Batch,
-        groups: impl Iterator<Item = GroupId>,
-        setup: &Setup,
-        drafts: RunInDrafts,
-    ) -> Result<Self, Setback> {
-        let pieces = BTreeMap::from_iter(groups.map(|group| (group, Piece::default())));
-        let home = *pieces.keys().next().expect("the request uses keys");
-        let mut plan = Self {
+    pub fn new(routes: &'a Routes, request: &'a Batch, home: GroupId) -> Self {
+        Self {
             routes,
             request,
             sources: Vec::new(),
-            pieces,
+            home,
+            pieces: BTreeMap::new(),
             drafted_bytes: 0,
+            is_drafted: false,
+            scripted: Vec::new(),
+            scripted_bytes: 0,
             last_call: None,
-        };
-        let mut has_replaced_write = false;
-        for command @ (database, call) in commands_of(request) {
-            let mut add = |group| plan.add(group, (database, call.clone()));
-            let source = match spread(routes, command).expect("`keys_by_group` has checked it") {
-                Spread::Nowhere => Source::Select,
-                Spread::Anywhere => Source::One(add(home)),
-                Spread::One(group) => Source::One(add(group)),
-                Spread::Each(databases, merge) => {
-                    Source::Each(routes.groups_of(databases).map(add).collect(), merge)
-                }
-                Spread::ByKey => Source::ByKey(plan.add_by_key(command)),
-                Spread::Replaced(composite) => {
-                    let replacement =
-                        composite.replace(command, setup, &mut |it| plan.probe(it, drafts))?;
-                    for call in paced(&replacement.calls) {
-                        let piece = plan.piece(plan.group_of(call));
-                        piece.replacement_bytes += argument_bytes(&call.1);
-                        piece.calls.push(call.clone());
-                    }
-                    has_replaced_write |= !call.is_query();
-                    plan.check_size(setup)?;
-                    Source::Replaced(replacement)
-                }
-            };
-            plan.sources.push(source);
         }
-        if has_replaced_write {
-            plan.complete_drafts(drafts)?;
-            plan.check_size(setup)?;
-        }
-        Ok(plan)
     }
 
-    /// Measures the remaining writes, so that the pieces can run without limits.
-    fn complete_drafts(&mut self, drafts: RunInDrafts) -> Result<(), Setback> {
+    /// Gives each of `groups` a piece, if only an empty one.
+    pub fn include(&mut self, groups: impl Iterator<Item = GroupId>) {
+        groups.for_each(|group| _ = self.piece(group));
+    }
+
+    /// Returns how many of the request's commands it has.
+    pub fn commands(&self) -> usize {
+        self.sources.len()
+    }
+
+    /// Adds the request's next command, unless that is a script.
+    pub fn add_command(
+        &mut self,
+        command: (u8, &Call),
+        setup: &Setup,
+        drafts: RunInDrafts,
+    ) -> Result<(), Setback> {
+        let (source, calls) = self.divide(command, setup, drafts)?;
+        let is_replaced = matches!(source, Source::Replaced(..));
+        for (group, call) in paced(calls) {
+            let piece = self.piece(group);
+            match is_replaced {
+                true => piece.replacement_bytes += argument_bytes(&call.1),
+                false => piece.has_unmeasured_write |= !call.1.is_query(),
+            }
+            piece.calls.push(call);
+        }
+        self.is_drafted |= is_replaced && !command.1.is_query();
+        self.sources.push(source);
+        self.check_size(setup)
+    }
+
+    /// Runs a script's call in the drafts, and keeps what the logs need of it.
+    pub fn run_for_script(
+        &mut self,
+        command: (u8, &Call),
+        setup: &Setup,
+        drafts: RunInDrafts,
+    ) -> Result<Frame, Setback> {
+        let (source, calls) = self.divide(command, setup, drafts)?;
+        let replies = self.draft(&calls, setup.protocol, drafts)?;
+        let mut by_group = BTreeMap::<_, VecDeque<_>>::new();
+        for ((group, (database, call)), reply) in paced(calls).zip(replies) {
+            let is_tracked = self.tracks_reads() && call.keys().next().is_some();
+            if !call.is_query() || call.copied_key().is_some() || is_tracked {
+                let is_comparable = !call.is_query() && setup.protocol == self.request.protocol;
+                self.scripted
+                    .push(Scripted { group, expected: is_comparable.then(|| checksum(&reply)) });
+                self.scripted_bytes += argument_bytes(&call);
+                let piece = self.piece(group);
+                piece.calls.push((database, call));
+                piece.drafted += 1;
+            }
+            by_group.entry(group).or_default().push_back(reply);
+        }
+        self.check_size(setup)?;
+        let next_of = &mut |group: &GroupId| by_group.get_mut(group)?.pop_front();
+        source.reply(command, setup, next_of).ok_or_else(|| Setback::unexpected(&[]))
+    }
+
+    /// Forgets the calls of the script that runs. The drafts must begin again.
+    pub fn undo_script(&mut self) {
+        for Scripted { group, .. } in mem::take(&mut self.scripted) {
+            let (_, call) = self.piece(group).calls.pop().expect("the script has added it");
+            self.scripted_bytes -= argument_bytes(&call);
+        }
+        self.drafted_bytes = 0;
+        for piece in self.pieces.values_mut() {
+            (piece.drafted, piece.has_unmeasured_write) = (0, !piece.calls.is_empty());
+        }
+    }
+
+    pub fn end_script(&mut self, reply: Frame) {
+        self.is_drafted |= !self.scripted.is_empty();
+        self.sources.push(Source::Script(reply, mem::take(&mut self.scripted)));
+    }
+
+    /// A client's cache tracks only what a piece reads.
+    pub fn tracks_reads(&self) -> bool {
+        self.request.caller.as_ref().is_some_and(|caller| caller.tracks_reads)
+    }
+
+    /// Returns the calls that run in the place of a command, each with its partition.
+    fn divide(
+        &mut self,
+        command @ (database, call): (u8, &Call),
+        setup: &Setup,
+        drafts: RunInDrafts,
+    ) -> Result<(Source, Vec<Placed>), Setback> {
+        let routes = self.routes;
+        let at = |group| (group, (database, call.clone()));
+        Ok(match spread(routes, command) {
+            None | Some(Spread::Script) => unreachable!("the caller has checked the spread"),
+            Some(Spread::Nowhere) => (Source::Select, Vec::new()),
+            Some(Spread::Anywhere) => (Source::One(self.home), vec![at(self.home)]),
+            Some(Spread::One(group)) => (Source::One(group), vec![at(group)]),
+            Some(Spread::Each(databases, merge)) => {
+                let groups = || routes.groups_of(databases);
+                (Source::Each(groups().collect(), merge), groups().map(at).collect())
+            }
+            Some(Spread::ByKey) => divide_by_key(routes, command),
+            Some(Spread::Replaced(composite)) => {
+                let replacement = composite.replace(command, setup, &mut |probes| {
+                    self.draft(&place(routes, probes), Protocol::Resp2, drafts)
+                })?;
+                let calls = place(routes, &replacement.calls);
+                (Source::Replaced(replacement, calls.iter().map(|it| it.0).collect()), calls)
+            }
+        })
+    }
+
+    /// Measures the remaining writes of a drafted request, so that its pieces run without limits.
+    pub fn complete(&mut self, setup: &Setup, drafts: RunInDrafts) -> Result<(), Setback> {
+        if !self.is_drafted {
+            return Ok(());
+        }
         let unmeasured = self.pieces.iter_mut().filter(|(_, piece)| piece.has_unmeasured_write);
         let writes = unmeasured.map(|(group, piece)| (*group, piece.take_undrafted())).collect();
-        self.run_in_drafts(&writes, drafts)?;
-        let logged = self.pieces.values().flat_map(|piece| &piece.calls).map(|(_, call)| call);
-        let writes =
-            logged.chain(self.request.all_calls()).filter(|call| call.spec.has(flag::WRITE));
+        self.run_in_drafts(&writes, Protocol::Resp2, drafts)?;
+        let writes = self.all_calls().filter(|call| call.spec.has(flag::WRITE | flag::LUA));
         self.last_call = Some(Call::drafted(BTreeSet::from_iter(writes.map(|it| it.spec.name))));
-        Ok(())
+        self.check_size(setup)
+    }
+
+    /// Returns the calls of the request and of the pieces.
+    fn all_calls(&self) -> impl Iterator<Item = &Call> {
+        let logged = self.pieces.values().flat_map(|piece| &piece.calls).map(|(_, call)| call);
+        logged.chain(self.request.all_calls())
+    }
+
+    pub fn may_grow(&self) -> bool {
+        self.all_calls().any(|call| call.origin().has(flag::DENYOOM))
     }
 
     /// Returns the size of the drafted writes and of the replacements.
@@ -179,71 +206,47 @@ impl<'a> Plan<'a> {
     }
 
     fn check_size(&self, setup: &Setup) -> Result<(), Setback> {
-        if self.written_bytes() > setup.copied_bytes_max {
+        if self.written_bytes().max(self.scripted_bytes) > setup.copied_bytes_max {
             return Err(Setback::Refused(TOO_LARGE));
         }
         Ok(())
     }
 
-    fn group_of(&self, (database, call): &Located) -> GroupId {
-        self.routes.group_of_key(*database, call.keys().next().expect("a replacement has one key"))
-    }
-
     fn piece(&mut self, group: GroupId) -> &mut Piece {
-        self.pieces.get_mut(&group).expect("`keys_by_group` has all partitions of the request")
+        self.pieces.entry(group).or_default()
     }
 
-    fn add(&mut self, group: GroupId, call: Located) -> GroupId {
-        debug_assert!(!selects(&call.1));
-        let piece = self.piece(group);
-        piece.has_unmeasured_write |= !call.1.is_query();
-        piece.calls.push(call);
-        group
-    }
-
-    fn add_by_key(&mut self, (database, call): (u8, &Call)) -> Vec<GroupId> {
-        let (_, _, args_per_key) = call.spec.key_range();
-        let (mut groups, mut args_by_group) = (Vec::new(), BTreeMap::new());
-        for of_key in paced(call.args[1..].chunks(args_per_key as usize)) {
-            let group = self.routes.group_of_key(database, &of_key[0]);
-            let args = args_by_group.entry(group).or_insert_with(|| call.args[..1].to_vec());
-            args.extend_from_slice(of_key);
-            groups.push(group);
-        }
-        for (group, args) in args_by_group {
-            let own =
-                Call::new(call.spec, args).expect("the checked call has a value for each key");
-            self.add(group, (database, own));
-        }
-        groups
-    }
-
-    /// Returns the replies that reads would have after the pieces so far.
-    fn probe(&mut self, reads: &[Located], drafts: RunInDrafts) -> Result<Vec<Frame>, Setback> {
-        let mut by_group = BTreeMap::<GroupId, Vec<Located>>::new();
-        for read in paced(reads) {
-            let group = self.group_of(read);
-            by_group
-                .entry(group)
-                .or_insert_with(|| self.piece(group).take_undrafted())
-                .push(read.clone());
+    /// Runs calls in the drafts, after the pieces so far, and returns their replies.
+    fn draft(
+        &mut self,
+        calls: &[Placed],
+        protocol: Protocol,
+        drafts: RunInDrafts,
+    ) -> Result<Vec<Frame>, Setback> {
+        let (mut by_group, mut earlier_calls) = (BTreeMap::new(), BTreeMap::new());
+        for (group, call) in paced(calls) {
+            let own = by_group.entry(*group).or_insert_with(|| self.piece(*group).take_undrafted());
+            earlier_calls.entry(*group).or_insert(own.len());
+            own.push(call.clone());
         }
         let mut replies = BTreeMap::new();
-        for ((group, calls), all) in by_group.iter().zip(self.run_in_drafts(&by_group, drafts)?) {
-            let writes = calls.iter().take_while(|(_, call)| !call.is_query()).count();
-            replies.insert(*group, without_selects(calls, 0, all).skip(writes));
+        for ((group, own), all) in
+            by_group.iter().zip(self.run_in_drafts(&by_group, protocol, drafts)?)
+        {
+            replies.insert(*group, without_selects(own, 0, all).skip(earlier_calls[group]));
         }
-        let in_order = paced(reads).map(|read| replies.get_mut(&self.group_of(read))?.next());
+        let in_order = paced(calls).map(|(group, _)| replies.get_mut(group)?.next());
         in_order.collect::<Option<_>>().ok_or_else(|| Setback::unexpected(&[]))
     }
 
     fn run_in_drafts(
         &mut self,
         calls: &BTreeMap<GroupId, Vec<Located>>,
+        protocol: Protocol,
         drafts: RunInDrafts,
     ) -> Result<Vec<Vec<Frame>>, Setback> {
         let batches = calls.iter().map(|(group, calls)| {
-            let batch = Batch { calls: with_selects(calls, 0), ..Batch::default() };
+            let batch = Batch { calls: with_selects(calls, 0), protocol, ..Batch::default() };
             (*group, as_transaction(batch, Vec::new()))
         });
         let mut replies = Vec::new();
@@ -273,6 +276,7 @@ impl<'a> Plan<'a> {
     /// As [`Self::reads`], with the calls in one transaction.
     pub fn pieces(&self) -> impl Iterator<Item = (GroupId, Batch)> {
         self.reads().map(|(group, mut batch)| {
+            batch.waiting = self.request.waiting.clone();
             batch.calls.extend(self.last_call.clone());
             (group, as_transaction(batch, Vec::new()))
         })
@@ -286,44 +290,34 @@ impl<'a> Plan<'a> {
         }
         let mut next_of = |group: &GroupId| by_group.get_mut(group)?.next();
         let mut replies = Vec::with_capacity(self.sources.len());
-        for (command @ (_, call), source) in commands_of(self.request).zip(&self.sources) {
-            replies.push(match source {
-                Source::Select => Frame::OK,
-                Source::One(group) => next_of(group)?,
-                Source::ByKey(groups) => join_by_key(call, groups, &mut next_of)?,
-                Source::Each(groups, merge) => {
-                    let all = groups.iter().map(&mut next_of).collect::<Option<_>>()?;
-                    merge_replies(*merge, call, all)
-                }
-                Source::Replaced(replacement) => {
-                    let all = replacement.calls.iter().map(|call| next_of(&self.group_of(call)));
-                    replacement.reply(command, setup, all.collect::<Option<_>>()?)
-                }
-            });
+        for (command, source) in commands_of(self.request).zip(&self.sources) {
+            replies.push(source.reply(command, setup, &mut next_of)?);
         }
         let is_transaction = self.request.calls[0].is_transaction();
         Some(if is_transaction { vec![Frame::Array(replies)] } else { replies })
     }
 }
 
-fn join_by_key(
-    call: &Call,
-    groups: &[GroupId],
-    next_of: &mut impl FnMut(&GroupId) -> Option<Frame>,
-) -> Option<Frame> {
-    let (mut arrays, mut others) = (BTreeMap::new(), Vec::new());
-    for group in BTreeSet::from_iter(groups) {
-        match next_of(group)?.expand() {
-            Frame::Array(items) => drop(arrays.insert(group, items.into_iter())),
-            other => others.push(other),
-        }
+/// Finds the partitions of calls that have one key each.
+fn place(routes: &Routes, calls: &[Located]) -> Vec<Placed> {
+    let group_of = |(database, call): &Located| {
+        routes.group_of_key(*database, call.keys().next().expect("a replacement has one key"))
+    };
+    paced(calls).map(|call| (group_of(call), call.clone())).collect()
+}
+
+fn divide_by_key(routes: &Routes, (database, call): (u8, &Call)) -> (Source, Vec<Placed>) {
+    let (_, _, args_per_key) = call.spec.key_range();
+    let (mut groups, mut args_by_group) = (Vec::new(), BTreeMap::new());
+    for of_key in paced(call.args[1..].chunks(args_per_key as usize)) {
+        let group = routes.group_of_key(database, &of_key[0]);
+        let args = args_by_group.entry(group).or_insert_with(|| call.args[..1].to_vec());
+        args.extend_from_slice(of_key);
+        groups.push(group);
     }
-    match others.first() {
-        Some(Frame::Integer(_)) => Some(merge_replies(Merge::Sum, call, others)),
-        Some(_) => Some(merge_replies(Merge::Same, call, others)),
-        None => {
-            let items = paced(groups).map(|group| arrays.get_mut(group)?.next());
-            items.collect::<Option<_>>().map(Frame::Array)
-        }
-    }
+    let calls = args_by_group.into_iter().map(|(group, args)| {
+        let own = Call::new(call.spec, args).expect("the checked call has a value for each key");
+        (group, (database, own))
+    });
+    (Source::ByKey(groups), calls.collect())
 }

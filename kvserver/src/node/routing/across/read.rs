@@ -11,14 +11,15 @@ use squall_api::partitions::GroupId;
 use squall_client::execute::ExecuteFailure;
 use squall_kvserver_core::command::{Batch, Confirmation, Finding, Setup, Stamp};
 use squall_kvserver_core::cross::{AttemptId, Claim, KeySet, Mode};
+use squall_kvserver_core::state_machine::BatchOutcome;
 use squall_kvserver_frontend::Route;
 use squall_resp::Frame;
 
 use super::driver::{
-    CLOCK_DIFFERENCE_MAX, Driver, LeaderWait, Setback, claims_of, outcome_of, own_connection,
-    replies_of,
+    CLOCK_DIFFERENCE_MAX, Driver, LeaderWait, Setback, claims_of, own_connection, replies_of,
 };
 use super::plan::Plan;
+use super::spread::commands_of;
 use crate::node::parallel::in_parallel;
 use crate::node::routing::dispatch::Dispatched;
 use crate::node::routing::part::Successor;
@@ -50,10 +51,11 @@ impl Driver<'_> {
     /// Runs a client's reads.
     pub fn read(&mut self, request: &Batch, setup: Setup) -> Dispatched {
         let result = self.retry(|driver, routes| {
-            let claims = claims_of(routes, request, Mode::Read)?;
-            let groups = claims.iter().map(|(route, _)| route.group);
+            let claims = claims_of(routes, request, Mode::Read, |_| {})?;
             let no_drafts = &mut |_| unreachable!("a read that needs probes runs as a write");
-            let plan = Plan::new(routes, request, groups, &setup, no_drafts)?;
+            let mut plan = Plan::new(routes, request, claims[0].0.group);
+            commands_of(request).try_for_each(|it| plan.add_command(it, &setup, no_drafts))?;
+            plan.include(claims.iter().map(|(route, _)| route.group));
             let reads =
                 Vec::from_iter(plan.reads().map(|(group, it)| (routes.route_to(group), it)));
             let (replies, time_ms) = driver.at_one_moment(&claims, |driver, moment| {
@@ -61,7 +63,7 @@ impl Driver<'_> {
             })?;
             plan.join(replies, &Setup { time_ms, ..setup }).ok_or_else(|| Setback::unexpected(&[]))
         });
-        Ok(outcome_of(result?, request))
+        Ok(result?.map_or_else(|it| BatchOutcome::refused(it, request), BatchOutcome::complete))
     }
 
     /// Repeats both rounds until `second_round` finds the keys unchanged, and so has a result.

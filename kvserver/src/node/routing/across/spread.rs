@@ -7,8 +7,9 @@ use squall_api::partitions::{DatabaseSet, GroupId};
 use squall_kvserver_core::command::{
     Batch, Call, Composite, Footprint, Merge, Reach, Waiting, flag,
 };
-use squall_kvserver_core::cross::{Claim, KeySet};
+use squall_kvserver_core::cross::{Claim, KeySet, Mode};
 use squall_kvserver_core::host::paced;
+use squall_kvserver_frontend::Route;
 
 use crate::node::routing::routes::{Routes, Target};
 
@@ -22,7 +23,12 @@ pub(super) enum Spread {
     ByKey,
     Each(DatabaseSet, Merge),
     Replaced(Composite),
+    /// It runs at this node, and each of its calls has its own spread.
+    Script,
 }
+
+/// What a request uses in each partition.
+pub(super) type KeysByGroup = BTreeMap<GroupId, KeySet>;
 
 /// Returns the commands of a request, each with its database.
 pub(super) fn commands_of(request: &Batch) -> impl Iterator<Item = (u8, &Call)> {
@@ -35,7 +41,7 @@ pub(super) fn commands_of(request: &Batch) -> impl Iterator<Item = (u8, &Call)> 
     })
 }
 
-pub(super) fn selects(call: &Call) -> bool {
+fn selects(call: &Call) -> bool {
     call.spec.action.reach == Reach::Select
 }
 
@@ -46,9 +52,9 @@ pub(super) fn spread(routes: &Routes, (database, call): (u8, &Call)) -> Option<S
     }
     let writes_all_keys = !call.is_query() && call.merge().is_some();
     match call.spec.action.reach {
-        _ if call.spec.has(flag::LUA | flag::IMPORT) || call.is_bare_revision() => None,
-        // A draft has only the keys that commands name. That is enough for a flush.
-        _ if writes_all_keys && !call.spec.name.starts_with("flush") => None,
+        _ if call.runs_script() => Some(Spread::Script),
+        _ if call.spec.has(flag::IMPORT) || call.is_bare_revision() => None,
+        _ if writes_all_keys && !call.spec.has(flag::FLUSHES) => None,
         Reach::Patterns if Composite::finds_keys(call) => Composite::of(call).map(Spread::Replaced),
         Reach::Swap | Reach::Base | Reach::Group => None,
         Reach::Select => Some(Spread::Nowhere),
@@ -56,6 +62,9 @@ pub(super) fn spread(routes: &Routes, (database, call): (u8, &Call)) -> Option<S
         _ => match routes.target_of_call(call, database) {
             Target::One(group) => Some(Spread::One(group)),
             Target::Each(databases, merge) => Some(Spread::Each(databases, merge)),
+            Target::Refused(footprint) if call.puts_back_several() => {
+                routes.group_with_all(&footprint).map(Spread::One)
+            }
             Target::Refused(footprint) => {
                 let replaced = Spread::Replaced(Composite::of(call)?);
                 Some(routes.group_with_all(&footprint).map_or(replaced, Spread::One))
@@ -66,22 +75,27 @@ pub(super) fn spread(routes: &Routes, (database, call): (u8, &Call)) -> Option<S
 }
 
 pub(super) fn is_possible(routes: &Routes, request: &Batch) -> bool {
-    request.waiting == Waiting::Never && commands_of(request).all(|it| spread(routes, it).is_some())
+    let waits = request.waiting != Waiting::Never && !request.calls[0].is_transaction();
+    (request.may_cross || !(waits || request.has(flag::LUA)))
+        && commands_of(request).all(|it| spread(routes, it).is_some())
 }
 
 /// Returns what a request must lock in each partition that may get a piece.
-pub(super) fn keys_by_group(routes: &Routes, request: &Batch) -> Option<BTreeMap<GroupId, KeySet>> {
-    let mut all = BTreeMap::<GroupId, KeySet>::new();
+pub(super) fn keys_by_group(routes: &Routes, request: &Batch) -> Option<KeysByGroup> {
+    let mut all = KeysByGroup::new();
     let guards = request.calls.iter().flat_map(|call| call.guards(request.database));
     let mut named = Vec::from_iter(guards.map(|guard| (guard.database, guard.key)));
     for (database, call) in commands_of(request) {
         let KeySet { whole, keys } = Claim::of(slice::from_ref(call), database).keys;
         named.extend(keys);
         let groups = match spread(routes, (database, call))? {
-            Spread::Nowhere | Spread::Anywhere | Spread::ByKey => continue,
+            Spread::Nowhere | Spread::Anywhere | Spread::ByKey | Spread::Script => continue,
             Spread::One(group) => vec![group],
             Spread::Each(databases, _) => routes.groups_of(databases).collect(),
-            Spread::Replaced(_) => routes.groups_of(whole).collect(),
+            Spread::Replaced(_) => match routes.group_with_all(&Footprint::of([call], database)) {
+                Some(only) => vec![only],
+                None => routes.groups_of(whole).collect(),
+            },
         };
         for group in groups {
             let own = all.entry(group).or_default();
@@ -91,5 +105,19 @@ pub(super) fn keys_by_group(routes: &Routes, request: &Batch) -> Option<BTreeMap
     for (database, key) in paced(named) {
         all.entry(routes.group_of_key(database, &key)).or_default().keys.insert((database, key));
     }
-    (!all.is_empty()).then_some(all)
+    Some(all)
+}
+
+/// Adds keys to those of their partitions.
+pub(super) fn add_keys(routes: &Routes, all: &mut KeysByGroup, KeySet { whole, keys }: &KeySet) {
+    for group in routes.groups_of(*whole) {
+        all.entry(group).or_default().add(KeySet { whole: *whole, ..KeySet::default() });
+    }
+    for member @ (database, key) in paced(keys) {
+        all.entry(routes.group_of_key(*database, key)).or_default().keys.insert(member.clone());
+    }
+}
+
+pub(super) fn to_claims(routes: &Routes, all: KeysByGroup, mode: Mode) -> Vec<(Route, Claim)> {
+    all.into_iter().map(|(group, keys)| (routes.route_to(group), Claim { mode, keys })).collect()
 }

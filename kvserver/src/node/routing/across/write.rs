@@ -1,20 +1,23 @@
 //! Commits a transaction over several partitions: Lock, Commit at the home, and Finish in the
 //! others. The client gets its reply after that, so feeds, caches and `WAIT` have the whole write.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use squall_client::execute::ExecuteFailure;
-use squall_kvserver_core::command::{Batch, DraftRequest, Setup, flag};
+use squall_kvserver_core::command::{Batch, Place, Setup, Waiting, flag};
 use squall_kvserver_core::cross::{Ack, Mode, Runner, Step, Verdict};
+use squall_kvserver_core::state_machine::BatchOutcome;
 use squall_kvserver_frontend::Route;
 use squall_raft::bugs::{Bug, planted};
 use squall_resp::Frame;
 
-use super::driver::{
-    CLOCK_DIFFERENCE_MAX, Driver, Held, LeaderWait, Setback, claims_of, outcome_of, replies_of,
-};
-use super::plan::{Plan, RunInDrafts, guards_by_group};
+use super::drafts::{Drafts, Found, Run};
+use super::driver::{CLOCK_DIFFERENCE_MAX, Driver, Held, LeaderWait, Setback, claims_of};
+use super::piece::guards_by_group;
+use super::plan::Plan;
+use super::script::{Halt, add_script};
+use super::spread::{add_keys, commands_of};
+use crate::node::request::Request;
 use crate::node::routing::dispatch::Dispatched;
 use crate::node::routing::part::Successor;
 use crate::node::routing::routes::Routes;
@@ -29,77 +32,113 @@ fn committed_but(problem: &str) -> Setback {
     ExecuteFailure::Indefinite(format!("it has committed, but {problem}")).into()
 }
 
-fn reply_of_draft(mut replies: Vec<Frame>) -> Result<(u64, Frame), Setback> {
-    match replies[..] {
-        [Frame::Integer(bytes), _] => Ok((bytes.unsigned_abs(), replies.remove(1))),
-        [Frame::Nil, _] => Err(Setback::Outdated),
-        _ => Err(Setback::unexpected(&replies)),
+/// Makes the pieces, in a run that has the locks of all its keys.
+fn plan<'r>(
+    drafts: &mut Drafts<'_, 'r>,
+    request: &'r Request,
+    setup: &mut Setup,
+) -> Result<Plan<'r>, Halt> {
+    loop {
+        drafts.begin_run()?;
+        setup.time_ms = drafts.run.time_ms;
+        let result = run_commands(drafts, request, setup);
+        // A rehearsal may have seen a state that never existed, so not even its refusal counts.
+        let has_reply = matches!(result, Ok(_) | Err(Halt::Setback(Setback::Refused(_))));
+        if !(has_reply && drafts.run.is_rehearsal) || planted(Bug::ScriptKeepsUnlockedRun) {
+            return result;
+        }
     }
 }
 
-impl Driver<'_> {
-    /// Runs a client's write.
-    pub fn write(&mut self, request: &Batch, setup: Setup) -> Dispatched {
+/// Tests the watched keys, and runs in the drafts what the pieces depend on.
+fn run_commands<'r>(
+    drafts: &mut Drafts<'_, 'r>,
+    request: &'r Request,
+    setup: &Setup,
+) -> Result<Plan<'r>, Halt> {
+    let (routes, batch) = (drafts.routes, &*request.batch);
+    // One partition whose time is far ahead must not make the keys of all others expire.
+    let own_ms = drafts.driver.table.node.clock.now_ms().unwrap_or(setup.time_ms);
+    if Duration::from_millis(setup.time_ms.saturating_sub(own_ms)) > CLOCK_DIFFERENCE_MAX {
+        return Err(Setback::clocks_differ().into());
+    }
+    if drafts.send(guards_by_group(routes, batch))?.contains(&(0, Frame::Nil)) {
+        return Err(Setback::Refused(Frame::Nil).into());
+    }
+    let mut plan = Plan::new(routes, batch, drafts.held.attempt.home);
+    for command @ (_, call) in commands_of(batch) {
+        match call.runs_script() {
+            true => add_script(&mut plan, drafts, request, command, setup)?,
+            false => plan.add_command(command, setup, &mut |it| drafts.send(it))?,
+        }
+    }
+    plan.complete(setup, &mut |it| drafts.send(it))?;
+    // A single command may exceed a limit on memory, as in a whole database.
+    let is_limited = batch.has(flag::TRANSACTION | flag::LUA) && batch.waiting == Waiting::Never;
+    if is_limited && plan.written_bytes() > UNEXPECTED_BYTES_MAX && plan.may_grow() {
+        drafts.driver.expected_bytes = plan.written_bytes();
+        drafts.renew()?;
+    }
+    plan.include(drafts.held.routes.iter().map(|route| route.group));
+    Ok(plan)
+}
+
+impl<'a> Driver<'a> {
+    /// Runs a client's request under write locks. A script needs the partition of `place`.
+    pub fn write(
+        &mut self,
+        request: &'a Request,
+        place: Option<Place>,
+        mut setup: Setup,
+    ) -> Dispatched {
+        let batch = &*request.batch;
+        // No limit refuses a read.
+        let admitted = if request.is_read() { &Batch::default() } else { batch };
+        let found = &mut Found::of(batch);
         let result = self.retry(|driver, routes| {
-            let held = driver.lock(&claims_of(routes, request, Mode::Write)?, request)?;
-            let time_ms = held.grants.iter().map(|grant| grant.time_ms).max().unwrap_or(0);
-            let setup = &Setup { time_ms, ..setup };
-            let plan = match driver.plan(&held, routes, request, setup) {
-                Ok(plan) => plan,
-                Err(setback) => {
-                    driver.release(held, None);
-                    return Err(setback);
+            let claims = claims_of(routes, batch, Mode::Write, |all| {
+                add_keys(routes, all, &found.keys);
+                if let Some(place) = place {
+                    all.entry(routes.route_of(place).group).or_default();
                 }
+            })?;
+            let mut held = driver.lock(&claims, admitted)?;
+            let drafts = &mut Drafts {
+                driver,
+                held: &mut held,
+                routes,
+                admitted,
+                found,
+                run: Run::default(),
             };
-            let pieces = plan.pieces().map(|(group, it)| (routes.route_to(group), it)).collect();
-            let items =
-                |reply| if let Some(Frame::Array(items)) = reply { Some(items) } else { None };
-            let replies: Option<_> =
-                driver.commit(held, time_ms, pieces)?.into_iter().map(items).collect();
-            replies
-                .and_then(|all| plan.join(all, setup))
-                .ok_or_else(|| committed_but("its reply is lost"))
+            let halt = match plan(drafts, request, &mut setup) {
+                Ok(plan) => return driver.run_plan(held, routes, &plan, &setup),
+                Err(halt) => halt,
+            };
+            driver.release(held, None);
+            match halt {
+                Halt::Stop(stop) => Ok(BatchOutcome::stopped(Vec::new(), stop)),
+                Halt::Setback(setback) => Err(setback),
+            }
         });
-        Ok(outcome_of(result?, request))
+        Ok(result?.unwrap_or_else(|error| BatchOutcome::refused(error, batch)))
     }
 
-    /// Tests the watched keys, and makes the pieces.
-    fn plan<'r>(
+    fn run_plan(
         &mut self,
-        held: &Held,
-        routes: &'r Routes,
-        request: &'r Batch,
+        held: Held,
+        routes: &Routes,
+        plan: &Plan,
         setup: &Setup,
-    ) -> Result<Plan<'r>, Setback> {
-        let (attempt, time_ms) = (held.attempt, setup.time_ms);
-        // One partition whose time is far ahead must not make the keys of all others expire.
-        let ahead_ms = self.table.node.clock.now_ms().map_or(0, |own| time_ms.saturating_sub(own));
-        if Duration::from_millis(ahead_ms) > CLOCK_DIFFERENCE_MAX {
-            return Err(Setback::clocks_differ());
-        }
-        let mut counts = BTreeMap::new();
-        let drafts: RunInDrafts = &mut |batches| {
-            let requests = batches.into_iter().map(|(group, batch)| {
-                let count = counts.entry(group).or_default();
-                let request = DraftRequest { attempt, time_ms, earlier_requests: *count };
-                *count += u64::from(!batch.calls[0].has_guards());
-                (routes.route_to(group), request.before(batch))
-            });
-            let sent = self.send(requests, Successor::All, LeaderWait::Brief);
-            sent.into_iter().map(|sent| reply_of_draft(replies_of(sent)?)).collect()
-        };
-        if drafts(guards_by_group(routes, request))?.contains(&(0, Frame::Nil)) {
-            return Err(Setback::Refused(Frame::Nil));
-        }
-        let groups = held.routes.iter().map(|route| route.group);
-        let plan = Plan::new(routes, request, groups, setup, drafts)?;
-        // A single command may exceed a limit on memory, as in a whole database.
-        let is_limited = request.calls[0].is_transaction() && request.has(flag::DENYOOM);
-        if is_limited && plan.written_bytes() > self.expected_bytes + UNEXPECTED_BYTES_MAX {
-            self.expected_bytes = plan.written_bytes();
-            return Err(Setback::Outdated);
-        }
-        Ok(plan)
+    ) -> Result<BatchOutcome, Setback> {
+        let pieces = plan.pieces().map(|(group, it)| (routes.route_to(group), it)).collect();
+        let items = |reply| if let Some(Frame::Array(items)) = reply { Some(items) } else { None };
+        let replies: Option<_> =
+            self.commit(held, setup.time_ms, pieces)?.into_iter().map(items).collect();
+        let replies = plan.join(replies.ok_or_else(|| committed_but("its reply is lost"))?, setup);
+        replies
+            .map(BatchOutcome::complete)
+            .ok_or_else(|| committed_but("a part has run unlike its draft"))
     }
 
     /// Runs the piece of each partition that has a lock, and returns their replies.
@@ -109,7 +148,9 @@ impl Driver<'_> {
         time_ms: u64,
         mut pieces: Vec<(Route, Batch)>,
     ) -> Result<Vec<Option<Frame>>, Setback> {
-        let (attempt, (home, of_home)) = (held.attempt, pieces.remove(0));
+        let attempt = held.attempt;
+        let home_at = pieces.partition_point(|(route, _)| route.group < attempt.home);
+        let (home, of_home) = pieces.remove(home_at);
         let commit = Step::Commit {
             attempt,
             time_ms,
@@ -129,7 +170,9 @@ impl Driver<'_> {
             committed_but("a partition has not responded; it runs its part when it has a leader")
         })?;
         self.table.forget_soon(attempt, finished.iter().map(|(ack, _)| ack.position));
-        Ok([reply].into_iter().chain(finished.into_iter().map(|(_, reply)| reply)).collect())
+        let mut replies = Vec::from_iter(finished.into_iter().map(|(_, reply)| reply));
+        replies.insert(home_at, reply);
+        Ok(replies)
     }
 
     /// Releases the locks only if the Commit cannot have run. Otherwise the home decides.

@@ -15,6 +15,7 @@ mod release;
 mod trim;
 
 pub use claim::{xautoclaim, xclaim};
+pub use claim_idle::next_idle_ms;
 pub use delete::{xackdel, xdel, xdelex};
 pub use entries::{xadd, xrange, xsetid};
 pub use group::{
