@@ -12,9 +12,14 @@ application logs in as a user who may touch only its own keys and channels.
 Without one of these, it runs in all three ways. A single node or a redis-server (appendfsync
 always) is killed and restarted.
 
+With --divided, "the leader" leads the partition of the application's queue, and always restarts.
+Then the 8 partitions split into 16, and the queue's leading replica moves to another node. Errors,
+repeats and exits of workers fail the run, unless the death of the application's node explains them.
+
 Examples:
   applications.py
   applications.py --only sidekiq,bullmq --sentinel
+  applications.py --divided
 
 Needs node and npm for BullMQ, and Debian's ruby-sidekiq for Sidekiq.
 """
@@ -22,18 +27,22 @@ Needs node and npm for BullMQ, and Debian's ruby-sidekiq for Sidekiq.
 # The programs in apps/ append job numbers to the files `acknowledged`, `errors` and `ran` in their
 # working directory. A producer is slow until `ran` exists, and exits when `stop` exists.
 
+import contextlib
 import dataclasses
+import re
 import shutil
+import signal
 import socket
 import time
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 
 import clients
 import downloads
 import tool
 from clients import APPS, COMMANDS, NODE_PACKAGES, Access
+from resp import Connection
 from servers import DURABLE, Cluster, Server, Setup
 from tool import CheckError, Process, SetupError
 
@@ -48,6 +57,16 @@ PATTERNS = {
     "bullmq": "~bull:*",
     "django": "~:1:*",
 }
+# The faults of --divided hit the partition of this key. Django uses all partitions alike.
+QUEUES = {
+    "celery": "celery",
+    "rq": "rq:queue:default",
+    "sidekiq": "queue:default",
+    "bullmq": "bull:jobs:wait",
+    "django": ":1:page:0",
+}
+SIDEKIQ_QUEUES = "critical", "default", "low"
+AT_LEAST_ONCE = "CONFIG", "SET", "blocking-delivery", "at-least-once"
 
 
 @dataclass
@@ -62,7 +81,9 @@ def install(name: str) -> Application:
         if not shutil.which("sidekiq"):
             raise SetupError("sidekiq is not installed: apt-get install ruby-sidekiq")
         program = APPS / "sidekiq_app.rb"
-        return Application(["ruby", program], [["sidekiq", "-r", program]] * 2)
+        queues = [f"--queue={queue}" for queue in SIDEKIQ_QUEUES]
+        worker: list[object] = ["sidekiq", "-r", program, *queues]
+        return Application(["ruby", program, *SIDEKIQ_QUEUES], [worker] * 2)
     if name == "bullmq":
         program = APPS / "bullmq_app.js"
         env = {"NODE_PATH": str(downloads.node_modules(*NODE_PACKAGES))}
@@ -80,7 +101,7 @@ def install(name: str) -> Application:
 class Trial:
     def __init__(self, application: Application, server: Server, timeout: float) -> None:
         self.application, self.server, self.timeout = application, server, timeout
-        self.port = server.port()
+        self.port = self.choose_port()
         access = Access("app", "secret")
         self.env = access.variables("plain", [self.port])
         if isinstance(server, Cluster) and server.sentinel_ports:
@@ -92,6 +113,9 @@ class Trial:
         self.restarts = 0
         self.workers = [self.start(command, "workers") for command in application.workers]
         self.producer = self.start(application.producer, "producer")
+
+    def choose_port(self) -> int:
+        return self.server.port()
 
     def start(self, command: list[object], log: str) -> Process:
         process = Process(command, self.server.folder / f"{log}.log", env=self.env)
@@ -141,11 +165,15 @@ class Trial:
             self.server.start(leader)
             self.server.wait_until_ready()
 
+    def disturb(self, jobs: int) -> None:
+        """Causes the faults, with that many jobs before and after each."""
+        self.acknowledge(jobs, "with the first leader")
+        self.kill_leader()
+        self.acknowledge(jobs, "with the second leader")
+
     def run(self, jobs: int) -> None:
         self.wait((self.server.folder / "ran").exists, "no job ran")
-        self.acknowledge(jobs // 2, "with the first leader")
-        self.kill_leader()
-        self.acknowledge(jobs // 2, "with the second leader")
+        self.disturb(jobs // 2)
         (self.server.folder / "stop").touch()
         self.wait(lambda: not self.producer.is_alive(), "the producer still runs")
         self.wait(lambda: not self.lost(), "jobs are missing")
@@ -159,6 +187,101 @@ class Trial:
         )
 
 
+class DividedTrial(Trial):
+    def __init__(
+        self, application: Application, cluster: Cluster, timeout: float, name: str
+    ) -> None:
+        self.cluster, self.name, self.queue = cluster, name, QUEUES[name]
+        self.keeps_node = cluster.setup.at == "follower"
+        self.errors_allowed = 0
+        if not self.keeps_node:
+            # The default loses the element whose reply the dying node is sending.
+            with cluster.connect(cluster.leader()) as admin:
+                if (reply := admin(*AT_LEAST_ONCE)).kind != "+":
+                    raise CheckError(f"{' '.join(AT_LEAST_ONCE)}: {reply}")
+        super().__init__(application, cluster, timeout)
+
+    def choose_port(self) -> int:
+        place = self.cluster.place(self.queue)
+        without_replica = min(set(self.cluster.ports) - set(place.nodes))
+        self.node = without_replica if self.keeps_node else place.leader
+        return self.cluster.ports[self.node]
+
+    def choose_victim(self) -> int:
+        if self.cluster.sentinel_ports:
+            with Connection(self.cluster.sentinel_ports[self.cluster.leader()]) as sentinel:
+                _, master = sentinel("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster").items
+            return {port: node for node, port in self.cluster.ports.items()}[int(master.text)]
+        return self.cluster.place(self.queue).leader if self.keeps_node else self.node
+
+    @contextlib.contextmanager
+    def idle_workers(self) -> Iterator[None]:
+        """Pauses the producer. On a slow machine the workers would never block otherwise."""
+        self.producer.child.send_signal(signal.SIGSTOP)
+        self.wait(lambda: not self.workers or not self.lost(), "jobs are missing before the kill")
+        # One more job may be in the queue, but not yet in `acknowledged`.
+        time.sleep(2)
+        yield
+        self.producer.child.send_signal(signal.SIGCONT)
+
+    def kill_node(self) -> int:
+        # Celery drops a job if the connection breaks between BRPOP and its next command.
+        may_drop = self.name == "celery" and not self.keeps_node
+        with self.idle_workers() if may_drop else contextlib.nullcontext():
+            victim = self.choose_victim()
+            self.cluster.kill(victim)
+        return victim
+
+    def errors(self) -> int:
+        return len(self.jobs("errors")) + self.restarts
+
+    def advance(self, jobs: int, when: str) -> None:
+        """Waits until the producer and the workers have continued."""
+        ran = len(self.jobs("ran"))
+        self.acknowledge(jobs, when)
+        self.wait(lambda: not self.workers or len(self.jobs("ran")) > ran, f"no job ran {when}")
+
+    def check_errors(self, when: str) -> None:
+        if self.errors() > self.errors_allowed:
+            raise CheckError(f"an enqueue failed or a worker exited {when}")
+        # Workers log such errors and continue.
+        for node in self.cluster.processes:
+            with self.cluster.connect(node) as connection:
+                counts = connection("INFO", "errorstats").text
+            if found := re.findall(r"(?:CROSSSLOT|TRYAGAIN|CLUSTERDOWN|UNCERTAIN)\S+", counts):
+                raise CheckError(f"node {node} has replied {', '.join(found)} {when}")
+
+    def disturb(self, jobs: int) -> None:
+        cluster = self.cluster
+        with self.idle_workers():
+            self.check_errors("at the start")
+        self.advance(jobs, "before the kill")
+        self.check_errors("before the kill")
+
+        victim = self.kill_node()
+        cluster.place(self.queue)
+        if self.keeps_node or cluster.sentinel_ports:
+            self.advance(jobs, f"without node {victim}")
+        cluster.start(victim)
+        cluster.wait_until_ready()
+        self.advance(jobs, "after the restart")
+        self.errors_allowed = 0 if self.keeps_node else self.errors()
+        self.check_errors("after the kill")
+
+        cluster.divide(2 * cluster.setup.partitions)
+        self.advance(jobs, "after the split")
+        self.check_errors("after the split")
+
+        cluster.move_leader(self.queue)
+        self.advance(jobs, "after the move")
+
+    def run(self, jobs: int) -> None:
+        super().run(jobs)
+        self.check_errors("after the move")
+        if self.keeps_node and (max(self.jobs("ran").values()) > 1 or self.jobs("requeued")):
+            raise CheckError("a job was repeated or requeued, although no connection broke")
+
+
 def check(name: str, setup: Setup, jobs: int, timeout: float) -> bool:
     application = install(name)
     start = time.monotonic()
@@ -168,7 +291,10 @@ def check(name: str, setup: Setup, jobs: int, timeout: float) -> bool:
     setup = dataclasses.replace(setup, redis_options=(*DURABLE, "--user", *user.split()))
     with setup.start() as server:
         server.create_user(user)
-        trial = Trial(application, server, timeout)
+        if isinstance(server, Cluster) and setup.divided:
+            trial: Trial = DividedTrial(application, server, timeout, name)
+        else:
+            trial = Trial(application, server, timeout)
         try:
             trial.run(jobs)
         except CheckError as error:
@@ -196,6 +322,8 @@ def main() -> bool:
     is_alone = setup.server == "redis" or setup.nodes == 1
     if options.sentinel and (is_alone or options.at):
         raise SetupError("--sentinel needs three nodes of Squall, and excludes --at")
+    if setup.divided and (setup.server, setup.nodes) != ("squall", 5):
+        raise SetupError("--divided needs five nodes of Squall")
     with_sentinel = dataclasses.replace(setup, has_all_ports=True)
     if options.sentinel:
         setups = [with_sentinel]

@@ -9,6 +9,7 @@ That is repeated for each kind of access: open, password, user (with few rights)
 
 With --split, the nodes have two workers, and database 0 is split into 2 and then 6 partitions while
 the clients write. The node that dies leads some of them. No client may pause for longer in a split.
+With --divided, five nodes start with 8 partitions. These split into 16, and one replica moves.
 
 Examples:
   failover.py
@@ -195,10 +196,14 @@ class Trial:
     def split(self, pause_max: float) -> bool:
         """Returns whether all writers have continued without an error."""
         cluster, start = self.cluster, time.time()
-        kvctl = cluster.program.with_name("kvctl"), "-f", "cluster.conf"
-        for count in SPLITS:
-            downloads.execute(cluster.folder, *kvctl, *f"database split 0 --into {count}".split())
+        if cluster.setup.divided:
+            cluster.divide(2 * cluster.setup.partitions)
+            cluster.move_leader("key")
             late = self.wait_for_writes(time.time())
+        else:
+            for count in SPLITS:
+                cluster.kvctl(f"database split 0 --into {count}")
+                late = self.wait_for_writes(time.time())
         writers = self.writers
         results = [self.report(each, "split", start, pause_max, each in late) for each in writers]
         return all(results) and not any(writer.lines("error ") for writer in writers)
@@ -216,7 +221,7 @@ class Trial:
             writer.process.kill()
         for writer in self.writers:
             results.append(self.report(writer, "kill", killed_at, pause_max, writer in late))
-        if self.balancer:
+        if self.balancer and len(self.nodes) == 3:
             self.balancer.wait_for_last_node("UP L7OK")
             self.cluster.kill(self.nodes[1])
             checks = ", ".join(self.balancer.wait_for_last_node("DOWN"))
@@ -256,7 +261,7 @@ def check(
             trial = Trial(cluster, kind)
             for mode, (name, program) in itertools.product(modes, programs.items()):
                 trial.start(name, program, mode)
-            return trial.run(options.pause_max, options.split)
+            return trial.run(options.pause_max, options.split or options.divided)
 
 
 def main() -> bool:
@@ -272,8 +277,8 @@ def main() -> bool:
     setup = dataclasses.replace(Setup.from_options(options), has_all_ports=True)
     if options.split:
         setup = dataclasses.replace(setup, node_options=("--workers", "2"))
-    if (setup.server, setup.nodes, setup.at) != ("squall", 3, "leader"):
-        raise SetupError("it needs three nodes of Squall, and starts at their leader")
+    if (setup.server, setup.nodes, setup.at) != ("squall", 5 if setup.divided else 3, "leader"):
+        raise SetupError("it needs three nodes of Squall, five with --divided, and their leader")
     modes, kinds = tool.select(options.modes, MODES), tool.select(options.access, ACCESS)
     clients.check_manual()
     programs = {name: install(name) for name in tool.select(options.only, NAMES)}

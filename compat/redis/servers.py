@@ -15,7 +15,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Self
+from typing import NamedTuple, Self
 
 from resp import Connection
 from tool import ROOT, CheckError, Process, SetupError, eventually
@@ -27,6 +27,14 @@ def tier_field(connection: Connection, name: str) -> int | None:
     """Returns a number of `INFO tiers`, which a node without `hot_bytes_max` lacks."""
     value = connection("INFO", "tiers").text.partition(f"\n{name}:")[2]
     return int(value.partition("\r")[0]) if value else None
+
+
+class Place(NamedTuple):
+    """Where a key is."""
+
+    partition: int
+    leader: int
+    nodes: list[int]
 
 
 @dataclass(frozen=True)
@@ -44,7 +52,10 @@ class Setup:
     redis_program: Path = Path("redis-server")
     # A single node serves all slots in cluster mode. Squall needs `has_all_ports` for that.
     is_cluster: bool = False
-    # The next three are for Squall only. The first adds the Sentinel port and the cluster port.
+    # The rest is for Squall only. Each of these databases starts with that many partitions.
+    divided: tuple[int, ...] = ()
+    partitions: int = 8
+    # Adds the Sentinel port and the cluster port.
     has_all_ports: bool = False
     password: str = ""
     # A folder with ca.pem, node.pem and node.key.
@@ -58,7 +69,8 @@ class Setup:
     def add_options(parser: argparse.ArgumentParser, nodes: int, at: str = "leader") -> None:
         add = parser.add_argument_group("server").add_argument
         add("--server", choices=["squall", "redis"], default="squall", help="default: squall")
-        add("--nodes", type=int, choices=[1, 3], help=f"default: {nodes}; 3 with a follower")
+        add("--nodes", type=int, choices=[1, 3, 5], help=f"default: {nodes}; 3 with a follower")
+        add("--divided", action="store_true", help="8 partitions in database 0; 5 nodes by default")
         add("--at", choices=["leader", "follower"], help=f"the clients' node (default: {at})")
         add("--data", type=Path, metavar="DIR", help="where temporary data go, such as /dev/shm")
         add("--set", action="append", default=[], metavar="KEY=VALUE", help="a kvserver setting")
@@ -66,13 +78,15 @@ class Setup:
 
     @classmethod
     def from_options(cls, options: argparse.Namespace) -> Self:
-        nodes = options.nodes or (3 if options.at == "follower" else options.default_nodes)
+        nodes = 3 if options.at == "follower" else options.default_nodes
+        nodes = options.nodes or (5 if options.divided else nodes)
         if options.at == "follower" and nodes == 1:
             raise SetupError("--at follower needs --nodes 3")
         if options.data and not options.data.is_dir():
             raise SetupError(f"--data: {options.data} is not a folder")
         at = options.at or "leader"
-        return cls(options.server, nodes, at, options.data, settings=tuple(options.set))
+        settings, divided = tuple(options.set), (0,) if options.divided else ()
+        return cls(options.server, nodes, at, options.data, settings=settings, divided=divided)
 
     @contextlib.contextmanager
     def start(self) -> Iterator["Server"]:
@@ -84,6 +98,8 @@ class Setup:
                 server.start(node)
             try:
                 server.wait_until_ready()
+                if isinstance(server, Cluster) and self.divided:
+                    server.divide(self.partitions)
                 yield server
             except Exception:
                 eventually(server.dead_nodes, 0.5)
@@ -241,6 +257,32 @@ class Cluster(Server):
         if ended.returncode:
             raise CheckError(f"kvctl {line}:\n{ended.stdout}{ended.stderr}")
         return ended.stdout
+
+    def divide(self, partitions: int) -> None:
+        """Returns when the new partitions' replicas and leaders are spread over the nodes."""
+        for database in self.setup.divided:
+            self.kvctl(f"database split {database} --into {partitions}")
+        self.kvctl("balance wait")
+
+    def place(self, key: str) -> Place:
+        """Waits until the key's partition in database 0 has a leader."""
+        found = {}
+
+        def has_leader() -> bool:
+            found.update(json.loads(self.kvctl(f"partition where {key} --json")))
+            return found["leader"] in self.processes
+
+        if not eventually(has_leader, 30, pause=0.2):
+            raise CheckError(f"the partition of {key} has no leader after 30 s")
+        return Place(found["partition"], found["leader"], found["nodes"])
+
+    def move_leader(self, key: str) -> None:
+        """Moves the leading replica of the key's partition to a node without a replica."""
+        partition, leader, nodes = self.place(key)
+        target = min(set(self.processes) - set(nodes))
+        self.kvctl(f"partition move {partition} --from {leader} --to {target} --wait")
+        if target not in self.place(key).nodes:
+            raise CheckError(f"partition {partition} has not moved to node {target}")
 
     def port(self) -> int:
         """Of several nodes each would redirect some keys, so their Redis port stays in use."""

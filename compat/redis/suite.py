@@ -128,6 +128,9 @@ class Suite(ABC):
     def launch(self, unit: str, server: Server) -> Process:
         """Starts the driver, with `skip` and `events` in the server's folder."""
 
+    def setup_for(self, unit: str) -> Setup:
+        return self.setup
+
     def watch(self, driver: Process, server: Server, deadline: float) -> str:
         """Waits until the driver exits or has to be stopped, and returns the reason."""
         progress = test_start = time.monotonic()
@@ -190,7 +193,7 @@ class Suite(ABC):
         listed = {name for name in baseline if any(matches(e, name) for e in self.exceptions)}
         due = [name for name in baseline if name not in listed]
         start = time.monotonic()
-        outcome = self.run_unit(unit, self.setup, listed) if due else Outcome()
+        outcome = self.run_unit(unit, self.setup_for(unit), listed) if due else Outcome()
         failed = [name for name in due if name not in outcome.passed]
         score = Score(len(due) - len(failed), len(listed), len(failed))
         lines = [f"{unit}: {score}, {time.monotonic() - start:.0f} s"]

@@ -8,6 +8,10 @@ suite" are skipped and count as not passed. Any other failure fails the run.
 With --partitions, database 0 is divided and the suite runs in its cluster mode. The baseline is
 then that of a Redis Cluster with one node, and "Exceptions in cluster mode" apply, too.
 
+With --divided, the suite runs in its usual mode and with its usual baseline, but its keys lose
+their hash tags. Databases 0 and 9, and each that the unit selects, have eight partitions.
+"Exceptions in divided databases" apply, too.
+
 Some tests send a command, and expect it to run before that of another connection without waiting
 for it. Only a server with one worker keeps that order; --pause-ms gives the command a head start.
 A script gets 20 times that, because others see it as busy only after its first 4 million steps.
@@ -16,6 +20,7 @@ Examples:
   tcl_suite.py --data /dev/shm
   tcl_suite.py --only unit/type/list,unit/multi --at follower
   tcl_suite.py --partitions 4
+  tcl_suite.py --divided --data /dev/shm
   SQUALL_RESTLESS_WORKERS=4 tcl_suite.py --pause-ms 30 --stall 120
   tcl_suite.py --set hot_bytes_max=1    also prints how many cold values the nodes have read
 
@@ -26,12 +31,19 @@ import argparse
 import dataclasses
 import re
 import shutil
+from pathlib import Path
 
 import downloads
 import suite
 import tool
-from servers import Server
+from servers import Server, Setup
 from tool import HERE, Process, SetupError
+
+
+def remove_tags(tests: Path) -> None:
+    """Replaces the braces of hash tags, so that keys keep their lengths and their order."""
+    for path in tests.rglob("*.tcl"):
+        path.write_bytes(re.sub(rb"(?<!\$)\{(t|tag)\}", rb"~\1~", path.read_bytes()))
 
 
 class TclSuite(suite.Suite):
@@ -44,6 +56,12 @@ class TclSuite(suite.Suite):
         super().__init__(options)
         self.source = downloads.redis_source()
         self.environment = {"REDISCLI_HISTFILE": "/dev/null", "PAUSE_MS": str(options.pause_ms)}
+        if options.divided and options.partitions:
+            raise SetupError("--divided excludes --partitions")
+        if options.divided:
+            self.exceptions += suite.read_exceptions(
+                options.exceptions, "Exceptions in divided databases"
+            )
         if options.partitions:
             settings = (*self.setup.settings, f"partitions={options.partitions}")
             self.setup = dataclasses.replace(
@@ -57,12 +75,20 @@ class TclSuite(suite.Suite):
         main_program = (self.source / "tests/test_helper.tcl").read_text()
         return re.findall(r"^ +((?:unit|integration)/\S+)$", main_program, re.MULTILINE)
 
+    def setup_for(self, unit: str) -> Setup:
+        if not self.setup.divided:
+            return self.setup
+        # A cluster has at most 64 partitions, which is too few to divide all 16 databases.
+        text = (self.source / f"tests/{unit}.tcl").read_text(errors="replace")
+        selected = map(int, re.findall(r"(?i)\bselect (\d|1[0-5])\b", text))
+        return dataclasses.replace(self.setup, divided=tuple(sorted({0, 9, *selected})))
+
     def launch(self, unit: str, server: Server) -> Process:
         folder = server.folder
-        (folder / "tests/tmp").mkdir(parents=True)
-        for path in (self.source / "tests").iterdir():
-            if path.name != "tmp":
-                (folder / "tests" / path.name).symlink_to(path)
+        shutil.copytree(self.source / "tests", folder / "tests")
+        (folder / "tests/tmp").mkdir(exist_ok=True)
+        if server.setup.divided:
+            remove_tags(folder / "tests")
         if not (cli := shutil.which("redis-cli")):
             raise SetupError("redis-cli is not installed")
         (folder / "src").mkdir()

@@ -1,4 +1,5 @@
-# A job for Sidekiq's own worker. As a program, it enqueues. applications.py describes the files.
+# A job for Sidekiq's own worker. As a program, it enqueues to the queues in its arguments.
+# applications.py describes the files.
 require "sidekiq"
 
 addresses = ENV["ADDRESSES"].split(",").map { |address| address.split(":") }
@@ -26,7 +27,7 @@ if $PROGRAM_NAME == __FILE__
   (0..).each do |job|
     break if File.exist?("stop")
     begin
-      RecordedJob.perform_async(job)
+      RecordedJob.set(queue: ARGV[job % ARGV.size]).perform_async(job)
       record("acknowledged", job)
     rescue => error
       warn error
