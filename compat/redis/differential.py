@@ -150,7 +150,7 @@ class Round(contextlib.ExitStack):
             self.watch: 3,
             self.restore_type: 10,
             self.bulk: 2,
-            # Across partitions, clients that one request wakes are served in any order.
+            # Across partitions, the next push may precede the pop of a woken client.
             self.block: 0 if is_divided else 1,
         }
         while self.steps < steps:

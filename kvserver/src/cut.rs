@@ -1,6 +1,6 @@
 //! Finds stops in the logs of all partitions between which no transaction is torn. A restore and a
 //! recovery first replay each log as far as they would like, and then repeat the replays that this
-//! file shortens.
+//! file shortens. A takeover shortens the logs themselves.
 //!
 //! A step of a transaction names the entries of other logs that it depends on: its *needs*. A cut
 //! that meets all needs has each piece of a committed transaction in its partition or in the home's
@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use squall_api::partitions::GroupId;
+use squall_api::partitions::{GroupId, LogEnd, LogNeed, LogNeeds};
 use squall_kvserver_core::cross::{Participant, Position};
 use squall_kvserver_core::store::Placement;
 use squall_raft::core::types::{Index, SnapshotMeta};
@@ -51,31 +51,56 @@ pub(crate) struct End {
 pub(crate) fn retreats<'a>(
     ends: impl Iterator<Item = &'a End> + Clone,
 ) -> BTreeMap<GroupId, Index> {
-    let group_of = |end: &End| end.placement.partition.group;
     // The children of a split have their parent's whole log.
     let seals = ends.clone().flat_map(|end| end.placement.seals.iter());
-    let ancestors = BTreeSet::from_iter(seals.map(|seal| seal.parent));
-    let mut lasts = BTreeMap::from_iter(ends.clone().map(|end| (group_of(end), end.last)));
+    let logs = ends.map(|end| (end.placement.partition.group, (end.last, end.trail.needs.clone())));
+    retreats_among(&logs.collect(), &seals.map(|seal| seal.parent).collect())
+}
+
+/// As `retreats`, for the logs of running nodes. All needs of the `complete` groups count as met.
+#[must_use]
+pub fn retreats_of_logs(
+    logs: &BTreeMap<GroupId, (LogEnd, LogNeeds)>,
+    mut complete: BTreeSet<GroupId>,
+) -> BTreeMap<GroupId, Index> {
+    let ancestors = BTreeSet::from_iter(logs.values().flat_map(|(_, own)| &own.ancestors).copied());
+    complete.extend(&ancestors);
+    let need = |&LogNeed { at, group, term, index }| (at, Position { group, term, index });
+    let logs =
+        logs.iter().filter(|(group, _)| !ancestors.contains(group)).map(|(group, (end, own))| {
+            let last = SnapshotMeta { index: end.index, term: end.term };
+            (*group, (last, own.needs.iter().map(need).collect()))
+        });
+    retreats_among(&logs.collect(), &complete)
+}
+
+/// The last entry of a log, and its needs as in a [`Trail`].
+type Log = (SnapshotMeta, Vec<(Index, Position)>);
+
+fn retreats_among(
+    logs: &BTreeMap<GroupId, Log>,
+    complete: &BTreeSet<GroupId>,
+) -> BTreeMap<GroupId, Index> {
     let mut retreats = BTreeMap::new();
     loop {
-        let is_met = |need: &Position| {
+        let is_met = |need: &Position| match logs.get(&need.group) {
+            _ if complete.contains(&need.group) => true,
+            None => false,
+            // A later term lacks a committed entry only if an earlier recovery has given that up.
+            Some((last, _)) if last.index < need.index => last.term > need.term,
             // In an earlier term, the log has another entry there, which was never committed.
-            let has_entry =
-                |last: &SnapshotMeta| last.index >= need.index && last.term >= need.term;
-            ancestors.contains(&need.group) || lasts.get(&need.group).is_some_and(has_entry)
+            Some((last, _)) => {
+                last.term >= need.term
+                    && retreats.get(&need.group).is_none_or(|at| *at > need.index)
+            }
         };
-        let first_unmet = |end: &End| {
-            let (index, _) = end.trail.needs.iter().find(|(_, need)| !is_met(need))?;
-            Some((group_of(end), *index))
-        };
-        let unmet = Vec::from_iter(ends.clone().filter_map(first_unmet));
+        let unmet = Vec::from_iter(logs.iter().filter_map(|(group, (_, needs))| {
+            Some((*group, needs.iter().find(|(_, need)| !is_met(need))?.0))
+        }));
         if unmet.iter().all(|(group, index)| retreats.get(group) == Some(index)) {
             return retreats;
         }
-        for (group, index) in unmet {
-            retreats.insert(group, index);
-            lasts.entry(group).and_modify(|last| last.index = index.saturating_sub(1));
-        }
+        retreats.extend(unmet);
     }
 }
 
@@ -120,5 +145,10 @@ mod tests {
     fn entry_of_a_later_term_or_of_an_absent_group_is_missing() {
         assert_eq!(stops(&[end(1, 9, &[]), end(2, 9, &[(7, 1, 3, 4)])]), [(2, 7)]);
         assert_eq!(stops(&[end(1, 9, &[]), end(2, 9, &[(7, 5, 1, 1)])]), [(2, 7)]);
+    }
+
+    #[test]
+    fn entry_that_an_earlier_recovery_has_lost_holds_up_no_cut() {
+        assert_eq!(stops(&[end(1, 9, &[]), end(2, 9, &[(7, 1, 1, 40)])]), []);
     }
 }

@@ -18,7 +18,8 @@ mod archived;
 pub mod backup;
 mod cold_load;
 mod compat;
-mod cut;
+#[doc(hidden)]
+pub mod cut;
 pub mod export;
 #[cfg(test)]
 mod fuzz;

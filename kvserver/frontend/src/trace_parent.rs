@@ -1,5 +1,7 @@
 //! A client's position in its trace, as in the W3C `traceparent` header.
 
+use std::num::NonZeroU64;
+
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TraceParent {
     /// 0 starts a new trace.
@@ -9,6 +11,11 @@ pub struct TraceParent {
 }
 
 impl TraceParent {
+    /// Returns the id of a `kvctl trace`, which uses it for the trace and for the span.
+    pub fn short_id(&self) -> Option<NonZeroU64> {
+        NonZeroU64::new(self.span_id).filter(|id| u128::from(id.get()) == self.trace_id)
+    }
+
     /// Parses a header's value, and returns whether the client records this trace.
     pub fn parse(text: &str) -> Option<(Self, bool)> {
         let mut fields = text.split('-');

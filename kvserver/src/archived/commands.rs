@@ -6,7 +6,7 @@ use std::num::NonZeroU32;
 
 use bytes::Bytes;
 use squall_client::kvctl::replayer::{LoggedCommand, LoggedPiece};
-use squall_kvserver_core::command::{Batch, Call, flag};
+use squall_kvserver_core::command::{Batch, Call, Spec, flag};
 use squall_kvserver_core::cross::Step;
 use squall_kvserver_core::state_machine::{Entry, ProposalError};
 
@@ -53,6 +53,14 @@ pub(super) fn list(
 fn join<'a>(pieces: impl Iterator<Item = &'a Batch>) -> Vec<Listed<'a>> {
     let (mut all, mut positions) = (Vec::new(), BTreeMap::new());
     for piece in pieces {
+        // A script is not in the pieces, but each names it.
+        let names = piece.calls.iter().filter_map(Call::drafted_names).flatten();
+        let scripts = names.filter_map(|name| Spec::named(name));
+        let scripts = scripts.filter(|it| it.has(flag::LUA) && it.has(flag::MAY_REPLICATE));
+        if all.is_empty() {
+            let database = piece.database.into();
+            all.extend(scripts.map(|it| Listed { database, name: it.name, keys: Vec::new() }));
+        }
         let mut counts = BTreeMap::new();
         for (database, call) in writes_of(piece) {
             let (name, mut at) = (call.origin().name, all.len());
@@ -83,6 +91,7 @@ fn writes_of(batch: &Batch) -> impl Iterator<Item = (u64, &Call)> {
             return None;
         }
         let is_listed = !call.spec.has(flag::TRANSACTION | flag::READONLY | flag::ACROSS);
+        let is_listed = is_listed && !matches!(call.spec.name, "listen" | "remember");
         is_listed.then_some((database, call))
     })
 }

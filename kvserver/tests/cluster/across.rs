@@ -179,3 +179,13 @@ fn cluster_port_and_an_unfinished_upgrade_keep_the_rules_of_redis_cluster() {
     eventually("the level rises", || (count_refusals(cluster.redis(1)) == 0).then_some(()));
     assert_eq!(count_refusals(Redis::connect(([127, 0, 0, 1], port).into()).unwrap()), 6);
 }
+
+#[test]
+fn trace_shows_the_locks_and_the_commit() {
+    let cluster = start();
+    let trace = cluster.kvctl_ok(&["trace", "MSET", "a", "1", "b", "2"]);
+    for line in ["locked its keys in partition 5", "commit to partition 2", "node 3", "finished"] {
+        assert!(trace.contains(line), "{trace}");
+    }
+    assert_eq!(cluster.redis(2).run("MGET a b"), "[1 2]");
+}

@@ -28,9 +28,12 @@ fn scripts_reply_and_write_as_in_a_whole_database() {
         "return {redis.pcall('mset', 'a', 1, 'b'), redis.pcall('lmove', 'a', 'b', 'UP', 'UP')}",
         "r('rpush', 'x', 1, 2) r('rpoplpush', 'x', 'y') r('rename', 'y', 'z') return r('del', 'x')",
         "r('set', 'd', 1, 'px', 9000) r('copy', 'd', 'e') return {r('pttl', 'e'), r('del', 'e')}",
-        "r('del', 'z', 'd') r('set', 'new', 1) return {r('dbsize'), r('keys', 'n*'), r('del', 'a')}",
+        "r('del', 'z', 'd') r('set', 'new', 1) \
+         return {r('dbsize'), r('keys', 'n*'), r('del', 'a')}",
         "local k = {} for i = 1, 2100 do k[i] = 'k' .. i end r('mset', unpack(k)) \
          return r('del', unpack(r('keys', 'k*')))",
+        "r('mset', 'a', 1, 'b', 1, 'c', 1, 'd', 1) local at, n = 0, 0 repeat \
+         local page = r('scan', at) at, n = page[1], n + #page[2] until at == '0' return n",
         "redis.setresp(3) r('zadd', 'x', 1.5, 'm') r('get', 'a') return r('zpopmin', 'x')",
         // The engine rolls back at such a key, and begins again in another interpreter.
         "r('incr', 'a') r('incr', 'b') return ({[{}] = 1, r('incr', 'c')})[1]",
@@ -104,7 +107,7 @@ fn users_and_limits_apply_to_each_call() {
     user.run("AUTH ann pw");
     let write = "r('incr', 'c') return r('incr', 'b')";
     assert_eq!(eval(user, write, "a b"), "1");
-    assert!(eval(user, "r('setrange', 'c', 3e6, 'x')", "a b").starts_with("OOM user"));
+    assert!(eval(user, "r('setrange', 'c', 5e4, 'x')", "a b").starts_with("OOM user"));
     admin.run("ACL SETUSER ann resetkeys ~a ~b");
     assert!(eval(user, write, "a b").contains("ACL failure in script"));
     for (setting, text, error) in [

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::harness::{Cluster, Redis, eventually};
+use crate::harness::{Cluster, Redis, eventually, files_below};
 use crate::operator::json;
 use crate::split_backup::{assert_filled, beside, fill, text};
 
@@ -63,6 +63,59 @@ fn standby_takes_over_with_one_command() {
 #[test]
 fn standby_takes_over_all_partitions() {
     take_over_and_bring_the_lost_site_back("partitions=3");
+}
+
+/// Loses the site east. At the nodes 2 and 3, the partition of `a` lacks the last two transfers.
+/// The nodes `with_snapshots` have those in the snapshots of the others.
+fn lose_site_during_transfers(with_snapshots: &[&str]) -> Cluster {
+    let sites = "standby_site=west\nnode0site=east\nnode1site=west\nnode2site=west\npartitions=4";
+    let mut cluster = Cluster::prepare_to_grow(3, 3, &[sites]);
+    cluster.start_all();
+    cluster.kvctl_ok(&["wait"]);
+    let redis = &mut cluster.redis(1);
+    assert_eq!(redis.run("MSET a 9 b 0 c 0;WAIT 2 0"), "OK, 2");
+    let group = &json(&cluster, &["partition", "where", "a"])["partition"];
+    let dirs = [2, 3].map(|id| (id, cluster.node_dir(id).join(format!("group-{group}"))));
+    let earlier = dirs.each_ref().map(|(id, dir)| {
+        cluster.stop_node(*id);
+        let files = files_below(dir);
+        cluster.start_node(*id);
+        files
+    });
+    assert_eq!(redis.run("MSET a 5 b 4;MSET b 1 c 3;SET d 1;WAIT 2 0"), "OK, OK, OK, 2");
+    with_snapshots.iter().for_each(|id| drop(cluster.kvctl_ok(&["compact", id])));
+    cluster.kill_node(1);
+    for ((id, dir), files) in dirs.into_iter().zip(earlier) {
+        cluster.stop_node(id);
+        files_below(&dir).keys().for_each(|file| fs::remove_file(dir.join(file)).unwrap());
+        files.iter().for_each(|(file, content)| fs::write(dir.join(file), content).unwrap());
+        cluster.start_node(id);
+        connect(&cluster, id);
+    }
+    cluster
+}
+
+#[test]
+fn takeover_drops_the_transactions_of_which_a_part_is_lost() {
+    let mut cluster = lose_site_during_transfers(&["3"]);
+    assert_eq!(
+        json(&cluster, &["site", "takeover", "west"])["rewound_partitions"].to_string(),
+        "[2,3]"
+    );
+    assert_eq!(connect(&cluster, 3).run("MGET a b c d;MSET a 8 b 1"), "[9 0 0 1], OK");
+    cluster.kill_node(2);
+    cluster.start_node(2);
+    cluster.kvctl_ok(&["wait"]);
+    assert_eq!(cluster.redis(2).run("MGET a b c"), "[8 1 0]");
+    cluster.kvctl_ok(&["check"]);
+}
+
+#[test]
+fn takeover_tears_a_transaction_only_on_request() {
+    let cluster = lose_site_during_transfers(&["2", "3"]);
+    cluster.kvctl_fails(&["site", "takeover", "west"], 2, "--uneven");
+    assert!(cluster.kvctl_ok(&["site", "takeover", "west", "--uneven"]).contains("may have parts"));
+    assert_eq!(connect(&cluster, 2).run("MGET a b c;MSET a 5 b 1"), "[9 1 3], OK");
 }
 
 #[test]

@@ -134,6 +134,7 @@ impl<M: StateMachine> Applier<M> {
         let kept = self.machine.file_backed().map(FileBacked::view_to_save);
         let is_kept = kept.is_some();
         let view = kept.unwrap_or_else(|| self.machine.snapshot());
+        let view = self.machine.before_save(view);
         let mut snapshot = self.applied;
         if planted(Bug::SnapshotIndexOffByOne) {
             snapshot.index += 1;

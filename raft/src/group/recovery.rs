@@ -101,6 +101,34 @@ impl Storage {
         (!self.recovered.entries.is_empty()).then_some(first)
     }
 
+    /// Drops the entries after `last`, even committed ones, in a group that has lost its quorum for
+    /// good. Returns false, without effect, if a snapshot has any. Open the storage again after it.
+    #[doc(hidden)]
+    pub fn rewind(&mut self, last: Index) -> Result<bool, RaftError> {
+        let Recovered { hard_state, snapshot, ref entries, .. } = self.recovered;
+        if self.snapshots.list()?.iter().chain([&snapshot]).any(|meta| meta.index > last) {
+            return Ok(false);
+        }
+        if entries.last().is_none_or(|entry| entry.index <= last) {
+            return Ok(true);
+        }
+        let hard_state = HardState { commit: hard_state.commit.min(last), ..hard_state };
+        if last == snapshot.index {
+            self.log.reset(snapshot, hard_state)?;
+            return Ok(true);
+        }
+        let kept = match (entries.iter().find(|entry| entry.index == last), self.log.reader()) {
+            (Some(entry), _) => vec![entry.clone()],
+            (None, Some(old)) => old.pieces(last, last).collect::<Result<Vec<_>, _>>()?.concat(),
+            (None, None) => return Ok(false),
+        };
+        // An entry replaces the log from its index on.
+        self.log.append(Some(&hard_state), &kept)?;
+        self.log.sync()?;
+        self.log.leave_journal()?;
+        Ok(true)
+    }
+
     /// Removes the snapshots and all entries, so that the leader sends its state. Term, vote and
     /// incarnation stay, and the last entry becomes the vote floor. The other voters must form a
     /// quorum. After an error or a crash, call it again before the group starts.

@@ -84,6 +84,12 @@ pub trait StateMachine: Send + 'static {
     /// The content is unreadable or invalid. The state must be unchanged.
     fn restore(&mut self, content: &mut dyn Read) -> io::Result<()>;
 
+    /// Wraps a view of the present state that becomes a file, and so replaces a part of the log.
+    #[doc(hidden)]
+    fn before_save(&mut self, view: Box<dyn SnapshotView>) -> Box<dyn SnapshotView> {
+        view
+    }
+
     /// Returns the size of the state, by which snapshots become rarer. Follows each batch.
     #[doc(hidden)]
     fn size(&self) -> StateSize {

@@ -27,7 +27,9 @@ pub use self::overview::{
     AssignmentView, NodeState, NodeView, Operation, OperationResponse, Overview, PartitionView,
     Preview, StepKind, StepView, Transfer,
 };
-pub use self::recovery::{GENERATION_SHIFT, LogEnd, LogEnds, RecoveryRequest, Takeover};
+pub use self::recovery::{
+    GENERATION_SHIFT, LogEnd, LogEnds, LogNeed, LogNeeds, RecoveryRequest, Rewind, Takeover,
+};
 pub use self::redundancy::{CAUGHT_UP_ENTRIES_MAX, Redundancy};
 pub use self::report::{
     ContendedKey, Crossings, DatabaseSize, NodeReport, PartitionsRequest, ReplicaReport,

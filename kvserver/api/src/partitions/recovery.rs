@@ -28,6 +28,10 @@ pub enum RecoveryRequest {
     /// Makes the node refuse all nodes that have not got the same request, so that its logs end
     /// where they are. The response is [`LogEnds`].
     Fence(Takeover),
+    /// The response is [`LogNeeds`].
+    Needs { group: GroupId },
+    /// Restarts a fenced node with shorter logs.
+    Rewind { takeover: Takeover, groups: BTreeMap<GroupId, Rewind> },
     /// Restarts a fenced node as the only voter of `groups`, each from the given term on. Of their
     /// other members, the `survivors` stay as learners.
     TakeOver { takeover: Takeover, survivors: Vec<u64>, groups: BTreeMap<GroupId, u64> },
@@ -56,4 +60,32 @@ pub struct LogEnd {
     pub index: u64,
     /// The highest term that the replica has seen.
     pub current_term: u64,
+}
+
+/// The entries of other partitions on which the transactions in a replica depend.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct LogNeeds {
+    /// The log cannot end before this entry.
+    pub floor: u64,
+    /// The groups that have split, and whose whole logs the replica has.
+    pub ancestors: Vec<GroupId>,
+    /// Ascending by `at`.
+    pub needs: Vec<LogNeed>,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct LogNeed {
+    /// The own entry that first has the need; 0 up to the floor.
+    pub at: u64,
+    pub group: GroupId,
+    pub term: u64,
+    pub index: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rewind {
+    /// The last entry that stays.
+    pub last: u64,
+    /// The node whose log has that entry after its snapshot.
+    pub keeper: u64,
 }

@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
-use squall_api::partitions::{GroupId, LogEnds, RecoveryRequest, StrandedLock, Takeover};
+use squall_api::partitions::{
+    GroupId, LogEnds, LogNeeds, RecoveryRequest, Rewind, StrandedLock, Takeover,
+};
 use squall_rpc::{Method, RpcError, StatusCode, UNTRACED};
 
 use super::snapshots::SNAPSHOT_TIMEOUT;
@@ -22,6 +24,26 @@ const TERMS_SKIPPED: u64 = 1 << 20;
 impl AdminClient {
     pub fn log_ends(&mut self, node: u64) -> Result<LogEnds, AdminError> {
         decode(node, &self.recover(node, &RecoveryRequest::LogEnds, &[], self.timeout)?)
+    }
+
+    /// See [`RecoveryRequest::Needs`].
+    pub fn log_needs(&mut self, node: u64, group: GroupId) -> Result<LogNeeds, AdminError> {
+        decode(node, &self.recover(node, &RecoveryRequest::Needs { group }, &[], SNAPSHOT_TIMEOUT)?)
+    }
+
+    /// See [`RecoveryRequest::Fence`].
+    pub fn fence(&mut self, node: u64, takeover: Takeover) -> Result<LogEnds, AdminError> {
+        decode(node, &self.recover(node, &RecoveryRequest::Fence(takeover), &[], self.timeout)?)
+    }
+
+    /// See [`RecoveryRequest::Rewind`].
+    pub fn rewind(
+        &mut self,
+        node: u64,
+        takeover: Takeover,
+        groups: BTreeMap<GroupId, Rewind>,
+    ) -> Result<(), AdminError> {
+        self.restart(node, &RecoveryRequest::Rewind { takeover, groups })
     }
 
     /// See [`RecoveryRequest::Unlock`].
@@ -76,9 +98,7 @@ impl AdminClient {
     ) -> Result<BTreeMap<GroupId, u64>, AdminError> {
         let mut ends = BTreeMap::<u64, LogEnds>::new();
         for &id in survivors {
-            let response =
-                self.recover(id, &RecoveryRequest::Fence(takeover), &[], self.timeout)?;
-            ends.insert(id, decode(id, &response)?);
+            ends.insert(id, self.fence(id, takeover)?);
         }
         let logs =
             |group| ends.iter().filter_map(move |(id, own)| Some((*own.groups.get(&group)?, *id)));
@@ -90,13 +110,17 @@ impl AdminClient {
             let groups = own.map(|(group, _)| (*group, term(*group) + TERMS_SKIPPED)).collect();
             let request =
                 RecoveryRequest::TakeOver { takeover, survivors: survivors.into(), groups };
-            match self.recover(id, &request, &[], self.timeout) {
-                // The node may restart before it responds.
-                Err(AdminError::Node { source, .. }) if !source.definitely_not_executed() => {}
-                result => drop(result?),
-            }
+            self.restart(id, &request)?;
         }
         Ok(heirs)
+    }
+
+    fn restart(&mut self, node: u64, request: &RecoveryRequest) -> Result<(), AdminError> {
+        match self.recover(node, request, &[], self.timeout) {
+            // The node may restart before it responds.
+            Err(AdminError::Node { source, .. }) if !source.definitely_not_executed() => Ok(()),
+            result => result.map(drop),
+        }
     }
 
     fn recover(

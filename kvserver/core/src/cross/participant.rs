@@ -169,7 +169,8 @@ impl Participant {
     fn depend_on(&mut self, entries: impl IntoIterator<Item = Position>) {
         for entry in entries {
             let latest = self.needs.entry(entry.group).or_insert(entry);
-            if entry.index > latest.index {
+            // After a recovery that has lost entries, a later term has lower indexes.
+            if (entry.term, entry.index) > (latest.term, latest.index) {
                 *latest = entry;
             }
         }
@@ -235,6 +236,11 @@ impl Participant {
 
     pub fn outboxes(&self) -> &BTreeMap<AttemptId, Outbox> {
         &self.outboxes
+    }
+
+    #[inline]
+    pub fn has_needs(&self) -> bool {
+        !self.needs.is_empty()
     }
 
     pub fn needs(&self) -> impl Iterator<Item = Position> {

@@ -80,6 +80,15 @@ pub enum Step {
 }
 
 impl Step {
+    pub fn into_needs(self) -> Vec<Position> {
+        match self {
+            Step::Commit { locks: needs, .. } | Step::Forget { finishes: needs, .. } => needs,
+            Step::Finish { commit, .. } => vec![commit],
+            Step::Release { decision, .. } => Vec::from_iter(decision),
+            Step::Lock { .. } | Step::Resolve { .. } => Vec::new(),
+        }
+    }
+
     /// Returns the attempt of a step that comes with a piece, and the log time at which that runs.
     pub fn piece(&self) -> Option<(AttemptId, u64)> {
         match *self {

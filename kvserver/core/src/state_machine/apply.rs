@@ -335,7 +335,7 @@ impl Execution<'_> {
             }
         }
         if let Waiting::Allowed { owner, token } = batch.waiting {
-            reply = self.deliver_at_once(owner, token, reply);
+            reply = self.deliver_at_once(owner, token, reply, Waited::No);
         }
         self.serve_waiters(call_start);
         if let Some(obstacle) = self.db.obstacle {
@@ -363,20 +363,21 @@ impl Execution<'_> {
         self.db.take_wait();
         let receipt = self.db.receipt.take();
         if let Frame::Array(all) = &mut replies {
+            // Its node does not repeat a pop in doubt, so the cluster must be able to put it back.
             let popped = attach_receipt(all.remove(0), receipt);
-            all.insert(0, self.deliver_at_once(owner, token, popped));
+            all.insert(0, self.deliver_at_once(owner, token, popped, Waited::Yes));
         }
         replies
     }
 
-    /// Returns the reply to a blocking command that has not waited, as its node gets it.
+    /// Returns the reply to a blocking command that leaves no waiter, as its node gets it.
     #[inline(never)]
-    fn deliver_at_once(&mut self, owner: Owner, token: u64, reply: Frame) -> Frame {
+    fn deliver_at_once(&mut self, owner: Owner, token: u64, reply: Frame, waited: Waited) -> Frame {
         let reply = self.waiters.record_delivery(
             (owner, token),
             reply,
             &self.db,
-            Waited::No,
+            waited,
             self.position.term,
         );
         // If the leader's response is lost, the client's node has no other copy of the elements.

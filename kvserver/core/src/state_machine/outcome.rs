@@ -182,7 +182,7 @@ impl BatchOutcome {
             return None;
         };
         let Marker::Elsewhere(place) = Marker::decode(reply)? else { return None };
-        (!batch.may_cross && call.runs_script() && call.keys().next().is_none()).then_some(place)
+        (call.runs_script() && call.keys().next().is_none()).then_some(place)
     }
 
     /// Whether a [placeholder](Call::placeholder) has run in the position of the first call.

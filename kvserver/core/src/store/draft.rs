@@ -14,7 +14,7 @@ impl Store {
         (draft.revision, draft.skew_ms, draft.settings) =
             (Self::DRAFT_REVISION, self.skew_ms, self.settings);
         (draft.users, draft.scripts) = (self.users.clone(), self.scripts.clone());
-        draft.placement.shared_version = self.placement.shared_version;
+        draft.placement = self.placement.clone();
         draft
     }
 

@@ -1,4 +1,5 @@
-//! Rolls back a stopped script, or its transaction. Records are shared, so saving one copies nothing.
+//! Rolls back a stopped script, or its transaction. Records are shared, so saving one copies
+//! nothing.
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;

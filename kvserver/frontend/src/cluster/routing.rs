@@ -53,11 +53,6 @@ pub trait Routing: Send + Sync {
         None
     }
 
-    /// Whether all members can run a request across partitions.
-    fn may_cross(&self) -> bool {
-        false
-    }
-
     /// Whether a script of this call is known to leave the partition of its declared keys.
     fn has_strayed(&self, _call: &Call) -> bool {
         false

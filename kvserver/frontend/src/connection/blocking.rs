@@ -1,5 +1,6 @@
 //! Runs a blocking command for a connection, and waits for its reply. `delivery.rs` makes sure
-//! that the elements in that reply are not lost. `scattered.rs` takes over if no partition has all its keys.
+//! that the elements in that reply are not lost. `scattered.rs` takes over if no partition has all
+//! its keys.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -52,8 +53,7 @@ impl Connection<'_> {
         self.client.mailbox.post(|mail| mail.blocked = BlockedMail::default());
 
         if let Some(call) = Call::of_scattered(&reply) {
-            self.run_scattered(call, deadline, served);
-            return Delivery::Done;
+            return self.run_scattered(call, deadline, served);
         }
         self.reply_after_wait(&batch, reply, served)
     }

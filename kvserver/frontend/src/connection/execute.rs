@@ -110,7 +110,7 @@ impl Connection<'_> {
 
     /// See [`Batch::may_cross`]. The cluster port keeps the rules of Redis Cluster.
     pub fn may_cross(&self) -> bool {
-        self.client.port != Port::Cluster && self.front.cluster.routing.may_cross()
+        self.client.port != Port::Cluster
     }
 
     /// Only the state machine knows a user's memory, the commands that a script runs, and when a

@@ -62,7 +62,10 @@ impl Connection<'_> {
         match own.filter(|_| !has_strayed) {
             Some(group) => note(group),
             None => {
-                let named = Footprint::of(&write.calls, write.database).databases;
+                let named = match write.may_cross && write.has(flag::LUA) {
+                    true => DatabaseSet::ALL,
+                    false => Footprint::of(&write.calls, write.database).databases,
+                };
                 let databases = named.union(DatabaseSet::of(write.database)).iter();
                 databases.flat_map(|it| routing.served_ranges(it)).for_each(|(_, it)| note(it));
             }

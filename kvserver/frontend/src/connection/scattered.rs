@@ -14,7 +14,7 @@ use squall_resp::Frame;
 
 use super::Connection;
 use super::blocking::REPEAT_INTERVAL;
-use super::delivery::{RETRY_PAUSE, Served};
+use super::delivery::{Delivery, RETRY_PAUSE, Served};
 use super::replies::Replies;
 use crate::clients::BlockedMail;
 use crate::{BackendError, BatchKind, Division, IsWanted, Part, Selected};
@@ -44,7 +44,12 @@ enum Miss {
 impl Connection<'_> {
     /// Executes the command, and writes its reply.
     #[inline(never)] // Its frame would deepen the stack of every blocked connection.
-    pub(super) fn run_scattered(&mut self, call: Call, deadline: Option<Instant>, served: Served) {
+    pub(super) fn run_scattered(
+        &mut self,
+        call: Call,
+        deadline: Option<Instant>,
+        served: Served,
+    ) -> Delivery {
         let shared = &self.front.shared;
         let token = shared.blocked.insert(&self.client);
         let waiting = Waiting::Allowed { owner: shared.owner, token };
@@ -53,19 +58,18 @@ impl Connection<'_> {
         let reply = self.try_until_served(&mut wait);
         shared.blocked.remove(token);
         self.client.mailbox.post(|mail| mail.blocked = BlockedMail::default());
-        // The pop itself has not waited, so nothing returns before its reply; see `deliveries.rs`.
-        self.reply_after_wait(&wait.batch, reply, wait.served);
+        let delivery = self.reply_after_wait(&wait.batch, reply, wait.served);
         if wait.served == Served::AfterWait {
             self.flush();
             self.send_listeners(&wait, |listener| Listener { awaited: None, ..listener });
         }
+        delivery
     }
 
     fn try_until_served(&mut self, wait: &mut Wait) -> Frame {
         loop {
             let miss = match self.try_scattered(wait) {
                 Ok(reply) => return reply,
-                Err(Miss::Overtaken) => continue,
                 Err(miss) => miss,
             };
             let is_late = wait.deadline.is_some_and(|deadline| deadline <= Instant::now());
@@ -75,8 +79,9 @@ impl Connection<'_> {
                     return BackendError::NoLeader.into();
                 }
                 Miss::NoLeader => self.disconnect_if_stranded(&wait.batch),
-                _ if is_late => return Frame::NilArray,
-                _ => {}
+                Miss::Empty if is_late => return Frame::NilArray,
+                // If an element is left, the listener has its turn at once.
+                Miss::Empty | Miss::Overtaken => {}
             }
             wait.served = Served::AfterWait;
             let listens = self.send_listeners(wait, |listener| listener);
@@ -117,8 +122,9 @@ impl Connection<'_> {
         let sources = Vec::from_iter(call.awaited().into_iter().map(|(key, _)| key));
         let reads = sources.iter().map(|key| Call::of("exists", slice::from_ref(key)));
         let found = self.execute_apart(reads.collect(), BatchKind::Read);
+        let first = found.iter().position(|exists| *exists == Some(true.into()));
         // A key without a reply may exist.
-        let Some(first) = found.iter().position(|exists| *exists != Some(false.into())) else {
+        let Some(first) = first.or(found.contains(&None).then_some(sources.len() - 1)) else {
             let at_one_moment = self.own_batch(vec![Call::of("exists", &sources)]);
             return match self.execute_all(&Arc::new(at_one_moment))?.remove(0) {
                 Frame::Integer(existing) => Ok((existing == 0).then_some(Frame::NilArray)),

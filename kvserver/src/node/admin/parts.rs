@@ -57,7 +57,10 @@ impl Admin {
     pub(super) fn trace(&self, id: NonZeroU64) -> TraceReport {
         let partitions = self.partitions.table.replicas().skip(1);
         let mut reports = partitions.map(|replica| replica.shared.traces.report(id));
-        reports.find(TraceReport::has_steps).unwrap_or_else(|| self.root.traces.report(id))
+        match (reports.find(TraceReport::has_steps), self.root.traces.report(id)) {
+            (Some(report), of_root) => report.with_notes_of(of_root),
+            (None, of_root) => of_root,
+        }
     }
 
     /// Returns the space that the node may still use. Blocks for the file system.

@@ -19,9 +19,12 @@ use squall_raft::core::Membership;
 use squall_raft::core::types::{Index, NodeId};
 
 use crate::node::notify::Notify;
+use crate::node::replica::SiteProgress;
 
 /// After this long without a report, the silence counts as lag: writes may be missing.
 const SILENCE_MAX: Duration = Duration::from_millis(500);
+/// After this long, the snapshots of the other standby nodes no longer wait for a silent one.
+const ABSENCE_MAX: Duration = Duration::from_secs(60);
 
 /// How far a learner has come.
 #[derive(Serialize, Deserialize)]
@@ -50,6 +53,9 @@ pub(crate) struct ReportResponse {
     /// The leader has found [`Lag::Unbounded`].
     #[serde(default)]
     pub is_unbounded: bool,
+    /// See [`Sites::lag_of_site`].
+    #[serde(default)]
+    pub site_lag_ms: Option<u64>,
 }
 
 /// How old the writes are that a standby node may lack.
@@ -85,6 +91,8 @@ struct State {
     overridden: BTreeMap<NodeId, Option<String>>,
     /// Follows from the other fields.
     standbys: BTreeMap<NodeId, Standby>,
+    /// At a standby node: its site has the writes up to this moment.
+    site_complete_until: Option<Instant>,
     /// Learns of each change of the names.
     changes: Arc<Notify>,
 }
@@ -235,6 +243,33 @@ impl Sites {
         }
         node.measured = Some((lag, now));
         Some(lag)
+    }
+
+    /// Returns the highest lag among the standby nodes that have their copies, and are not long
+    /// gone.
+    pub fn lag_of_site(&self) -> Option<Duration> {
+        let state = self.0.lock();
+        let measured = state
+            .standbys
+            .values()
+            .filter_map(|it| it.measured)
+            .filter(|(_, at)| at.elapsed() < ABSENCE_MAX);
+        measured.filter_map(|(lag, at)| Some(lag.bound()?.saturating_add(at.elapsed()))).max()
+    }
+
+    pub fn record_site_complete_until(&self, moment: Instant) {
+        self.0.lock().site_complete_until = Some(moment);
+    }
+
+    /// Tells the node `own` whether its site has the writes up to `moment`.
+    pub fn progress(&self, own: NodeId, moment: Instant) -> SiteProgress {
+        let state = self.0.lock();
+        match state.standbys.get(&own) {
+            None => SiteProgress::Complete,
+            Some(_) if state.site_complete_until >= Some(moment) => SiteProgress::Complete,
+            Some(node) if node.is_silent() => SiteProgress::CutOff,
+            Some(_) => SiteProgress::Lagging,
+        }
     }
 
     /// Records the lag that the leader has measured for this node.
@@ -406,5 +441,18 @@ pub(super) mod tests {
         sites.0.lock().standbys.get_mut(&2).unwrap().measured = Some((Lag::AtMost(HOUR), earlier));
         assert!(sites.lag(2, None).unwrap().bound() >= Some(HOUR + 2 * SILENCE_MAX));
         assert_eq!(sites.standbys_with(&[(Partition::UNSPLIT, 9)]), 0);
+    }
+
+    #[test]
+    fn standby_node_knows_how_far_its_site_has_come() {
+        let ((sites, _), moment) = (sites(1, "ab"), Instant::now());
+        assert_eq!(sites.progress(1, moment), SiteProgress::Complete);
+        assert_eq!(sites.progress(2, moment), SiteProgress::CutOff);
+        sites.0.lock().standbys.get_mut(&2).unwrap().measured =
+            Some((Lag::AtMost(HOUR), moment + HOUR));
+        assert_eq!(sites.lag_of_site(), Some(HOUR));
+        sites.record_site_complete_until(moment);
+        assert_eq!(sites.progress(2, moment), SiteProgress::Complete);
+        assert_eq!(sites.progress(2, moment + HOUR), SiteProgress::Lagging);
     }
 }

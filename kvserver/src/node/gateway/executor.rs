@@ -37,14 +37,18 @@ impl NodeExecutor {
         &self,
         session: &mut ClientSession,
         part: &Part,
-        (spans, parent): (&SpanQueue, Option<&TraceParent>),
+        parent: Option<&TraceParent>,
         is_wanted: IsWanted,
     ) -> Result<BatchOutcome, BackendError> {
-        let request = Request { trace: spans.admit(), ..self.request(session, part) };
+        let admitted = self.spans.as_ref().and_then(|spans| spans.admit());
+        let trace = parent.and_then(TraceParent::short_id).or(admitted);
+        let request = Request { trace, ..self.request(session, part) };
         let result = self.dispatcher.execute(request.clone(), part.route, session, is_wanted);
         let replies = result.as_ref().map(|outcome| &outcome.replies[..]);
         let parent = parent.copied().unwrap_or_default();
-        spans.record(&request, &parent, request.received.elapsed(), replies);
+        if let Some(spans) = self.spans.as_ref().filter(|_| admitted.is_some()) {
+            spans.record(&request, &parent, request.received.elapsed(), replies);
+        }
         Ok(result?)
     }
 }
@@ -57,10 +61,8 @@ impl Executor for NodeExecutor {
         trace: Option<&TraceParent>,
         is_wanted: IsWanted,
     ) -> Result<BatchOutcome, BackendError> {
-        if let Some(spans) = &self.spans
-            && (trace.is_some() || spans.sample())
-        {
-            return self.execute_traced(session, part, (spans, trace), is_wanted);
+        if trace.is_some() || self.spans.as_ref().is_some_and(|spans| spans.sample()) {
+            return self.execute_traced(session, part, trace, is_wanted);
         }
         Ok(self.dispatcher.execute(self.request(session, part), part.route, session, is_wanted)?)
     }

@@ -18,10 +18,6 @@ impl Routing for RoutingTable {
         self.routes().divide(database, calls, &self.strays)
     }
 
-    fn may_cross(&self) -> bool {
-        RoutingTable::may_cross(self)
-    }
-
     fn has_strayed(&self, call: &Call) -> bool {
         self.strays.has(call)
     }

@@ -21,7 +21,7 @@ use squall_rpc::{LocalIdentity, RpcMetrics};
 
 use super::files::{self, Marker, Stored};
 use super::hot_limit::ChosenHotLimit;
-use super::{takeover, target_membership};
+use super::{rewind, takeover, target_membership};
 use crate::node::cluster::{
     ChunkSizes, Clock, Copies, DiskAdmission, FeatureLevels, LeaderWatch, Origins, Pace, Peers,
     PeersOwner, RaftTransport, Sites, ValueRequests,
@@ -86,6 +86,11 @@ impl Startup {
         let (dir, wal) = (files::group_dir(&self.dir, group), options::wal(settings, share));
         let mut storage = Storage::open_journaled(&dir, identity, wal, peers_have_quorum, journal)
             .map_err(|source| self.data_error(group, source))?;
+        let rewound = rewind::obey(&self.dir, self.id(), group, &mut storage);
+        if rewound.map_err(|source| self.system_error(source))? {
+            drop(storage);
+            return self.open_storage(group, share, journal);
+        }
         takeover::obey(&self.dir, group, &mut storage)
             .map_err(|source| self.system_error(source))?;
         Ok(storage)
@@ -256,7 +261,9 @@ impl Factory {
             Arc::new(ChangeFeed::new(feed_bytes_max.try_into().unwrap_or(usize::MAX)));
         let timeline = Arc::<Timeline>::default();
         let traces = Arc::new(Traces::new(id, timeline.clone()));
+        let sites = self.node.sites.clone();
         let outlets = Outlets {
+            site: Arc::new(move |moment| sites.progress(id, moment)),
             gauges: gauges.clone(),
             change_feed: change_feed.clone(),
             traces: traces.clone(),

@@ -43,6 +43,7 @@ mod rebuild;
 mod recovery;
 mod removal;
 mod report;
+mod rewind;
 mod settings;
 mod split;
 mod takeover;

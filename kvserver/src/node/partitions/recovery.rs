@@ -12,7 +12,7 @@ use squall_client::execute::needs_upgrade;
 use squall_raft::RaftError;
 use squall_raft::core::types::{Index, NodeId, Term};
 
-use super::{Partitions, rebuild, takeover};
+use super::{Partitions, rebuild, rewind, takeover};
 use crate::node::request::Replica;
 
 /// The data of the entries that share a response.
@@ -45,6 +45,19 @@ impl Partitions {
                 return Err(io::Error::other(needs_upgrade(features::RECOVERIES)));
             }
             RecoveryRequest::Fence(takeover) => self.node.origins.fence(takeover)?,
+            RecoveryRequest::Needs { group } => {
+                let needs = rewind::read_needs(&self.running(group)?.shared);
+                let needs =
+                    needs.ok_or_else(|| io::Error::other("its log has changed; try again"))?;
+                return Ok(serde_json::to_vec(&needs)?.into());
+            }
+            RecoveryRequest::Rewind { takeover, groups } => {
+                self.check_fence(takeover)?;
+                let mut own = groups.into_iter().filter(|it| self.table.replica(it.0).is_some());
+                own.try_for_each(|(group, stop)| rewind::order(dir, group, stop))?;
+                self.restart();
+                return Ok(Bytes::new());
+            }
             RecoveryRequest::TakeOver { takeover, survivors, groups } => {
                 self.take_over(takeover, &survivors, &groups)?;
                 return Ok(Bytes::new());
@@ -86,9 +99,7 @@ impl Partitions {
         groups: &BTreeMap<GroupId, Term>,
     ) -> io::Result<()> {
         let root = &self.table.root().shared;
-        if !self.node.origins.is_fenced_by(takeover) {
-            return Err(io::Error::other("another takeover has begun meanwhile"));
-        }
+        self.check_fence(takeover)?;
         for (&group, &term) in groups {
             let replica = self.running(group)?;
             let members = takeover::sole_voter(&replica.shared.members.get(), root.id, survivors);
@@ -96,8 +107,19 @@ impl Partitions {
             let log_time_ms = replica.shared.gauges.log_time_ms();
             takeover::order(&self.factory.startup.dir, group, (term, log_time_ms), &members)?;
         }
+        self.restart();
+        Ok(())
+    }
+
+    fn check_fence(&self, takeover: Takeover) -> io::Result<()> {
+        match self.node.origins.is_fenced_by(takeover) {
+            true => Ok(()),
+            false => Err(io::Error::other("another takeover has begun meanwhile")),
+        }
+    }
+
+    fn restart(&self) {
         let reason = "it takes part in a takeover, which drops the lost nodes' writes".into();
         self.fail(Arc::new(RaftError::StateLost { reason }));
-        Ok(())
     }
 }

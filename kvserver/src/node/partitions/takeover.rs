@@ -1,7 +1,7 @@
 //! A node's part in a takeover, by which the surviving nodes continue without a lost quorum.
 //!
 //! 1. **Fence.** Each survivor takes a new origin, so it refuses the other nodes for good. Its logs
-//!    then no longer change.
+//!    then no longer change, unless `rewind.rs` must shorten them first.
 //! 2. **Order.** `kvctl` finds the best log of each group. That node records an *order*, a file
 //!    `takeover-<group>-<term>-<log time>` with the new members. All survivors restart, which drops
 //!    what they know of the old leaders.

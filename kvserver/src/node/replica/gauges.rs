@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use squall_api::partitions::{DATABASES, Layout, Partition, PartitionMap, SealPoint};
+use squall_kvserver_core::cross::Position;
 use squall_kvserver_core::state_machine::{KvStateMachine, MachineStats, Presence, RemovalCounts};
 use squall_kvserver_core::store::users::Limit;
 use squall_kvserver_core::store::{DatabaseStats, Placement, Setting, Store};
@@ -55,6 +56,10 @@ pub(crate) struct Gauges {
     has_transactions: AtomicBool,
     /// A bit for each database.
     wholly_locked: AtomicU32,
+    /// The needs of the latest snapshot; see `partitions/rewind.rs`.
+    pub saved_needs: Mutex<Vec<Position>>,
+    /// The partition has taken part in a transaction.
+    pub has_needs: AtomicBool,
     pub lock_queue: Arc<LockQueue>,
     pub contention: Mutex<Contention>,
     /// The state of the cold values; used only on a node with `hot_bytes_max`.
@@ -347,6 +352,7 @@ impl Gauges {
         self.locks.store(participant.locks().len() as u64, Relaxed);
         let wholly_locked = participant.locks().wholly_written().map(|database| 1 << database);
         self.wholly_locked.store(wholly_locked.sum(), Relaxed);
+        self.has_needs.store(participant.has_needs(), Relaxed);
         self.has_transactions.store(!participant.is_idle(), Relaxed);
         if self.lock_queue.is_used() {
             self.lock_queue.update(participant, machine.log_time_ms());

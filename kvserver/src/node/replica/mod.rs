@@ -13,6 +13,7 @@ mod lock_queue;
 mod node_gauges;
 mod raft_adapter;
 mod repair;
+mod saving;
 mod tier;
 mod tier_gauges;
 mod traces;
@@ -30,6 +31,7 @@ pub(super) use self::raft_adapter::{
 };
 pub(super) use self::repair::Repair;
 pub(crate) use self::repair::is_diverged;
+pub(super) use self::saving::SiteProgress;
 pub(super) use self::tier::{
     Admitted, OtherReplicas, Room, SpillPlace, Tier, TierSlot, TierState, fetch_all,
 };

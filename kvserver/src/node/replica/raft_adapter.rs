@@ -28,6 +28,7 @@ use squall_raft::group::{FileBacked, GroupHandle, SnapshotView, StateMachine, St
 use squall_raft::snapshot::StateFile;
 
 use super::gauges::Gauges;
+use super::saving::{Saving, SiteProbe};
 use super::tier::{ReplicaTier, SpillPlace, TierSlot};
 use super::traces::Traces;
 use crate::node::notify::Notify;
@@ -149,6 +150,7 @@ pub(crate) struct Outlets {
     pub traces: Arc<Traces>,
     pub split_results: mpsc::Sender<SplitResult>,
     pub changes: Arc<Notify>,
+    pub site: SiteProbe,
 }
 
 /// Implements Raft's [`StateMachine`] for a [`KvStateMachine`]. The observer is a type parameter,
@@ -162,6 +164,7 @@ pub(crate) struct ReplicatedMachine<O = ApplyObserver> {
     traces: Arc<Traces>,
     split_results: mpsc::Sender<SplitResult>,
     changes: Arc<Notify>,
+    site: SiteProbe,
     /// The cost of the commands since other fibers last ran. Below [`LONG_COST`].
     spent: usize,
     observer: O,
@@ -186,7 +189,8 @@ impl<O: Observer> ReplicatedMachine<O> {
         observer: O,
         seed: u64,
     ) -> Self {
-        let Outlets { gauges, change_feed, traces, split_results, changes } = outlets;
+        let Outlets { gauges, change_feed, traces, split_results, changes, site } = outlets;
+        *gauges.saved_needs.lock() = machine.participant().needs().collect();
         gauges.publish(&machine, RemovalCounts::default(), &changes);
         change_feed.restart(machine.revision());
         Self {
@@ -197,6 +201,7 @@ impl<O: Observer> ReplicatedMachine<O> {
             traces,
             split_results,
             changes,
+            site,
             spent: 0,
             random: Random(seed),
             observer,
@@ -437,6 +442,7 @@ impl<O: Observer> ReplicatedMachine<O> {
         log::info!("loaded {keys} keys from a snapshot of {} MiB in {took}", content.mib());
         self.check_level()?;
         self.gauges.publish(&self.machine, RemovalCounts::default(), &self.changes);
+        *self.gauges.saved_needs.lock() = self.machine.participant().needs().collect();
         self.observer.state_restored(self.machine.store());
         self.change_feed.restart(self.machine.revision());
         Ok(())
@@ -544,6 +550,15 @@ impl<O: Observer + 'static> StateMachine for ReplicatedMachine<O> {
 
     fn snapshot(&mut self) -> Box<dyn SnapshotView> {
         Box::new(self.machine.view())
+    }
+
+    fn before_save(&mut self, view: Box<dyn SnapshotView>) -> Box<dyn SnapshotView> {
+        let needs = Vec::from_iter(self.machine.participant().needs());
+        if needs.is_empty() {
+            return view;
+        }
+        let (site, gauges) = (self.site.clone(), self.gauges.clone());
+        Box::new(Saving { view, needs, taken_at: Instant::now(), site, gauges })
     }
 
     fn restore(&mut self, content: &mut dyn Read) -> io::Result<()> {

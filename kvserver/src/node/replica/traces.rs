@@ -37,6 +37,14 @@ impl TraceReport {
         !self.steps.is_empty()
     }
 
+    /// Adds the notes in the root's report, unless the root has run the request too.
+    pub fn with_notes_of(mut self, root: TraceReport) -> Self {
+        if root.index.is_none() {
+            self.steps.extend(root.steps);
+        }
+        self
+    }
+
     /// Returns when the request completed `stage`.
     pub fn at_us(&self, stage: Stage) -> Option<u64> {
         self.steps.iter().find(|step| step.step == stage.step()).map(|step| step.at_us)
@@ -48,6 +56,8 @@ struct Trace {
     index: Option<Index>,
     /// When each stage ended.
     steps: Vec<(Stage, Instant)>,
+    /// What this node has done for a request across partitions.
+    notes: Vec<(String, Instant)>,
 }
 
 impl Trace {
@@ -75,6 +85,10 @@ impl Traces {
 
     pub fn record(&self, id: NonZeroU64, steps: &[(Stage, Instant)]) {
         find_or_insert(&mut self.latest.lock(), id).steps.extend_from_slice(steps);
+    }
+
+    pub fn note(&self, id: NonZeroU64, text: String) {
+        find_or_insert(&mut self.latest.lock(), id).notes.push((text, Instant::now()));
     }
 
     /// Records that the request was just applied at `index`, and its earlier stages in the log.
@@ -111,10 +125,11 @@ impl Traces {
         self.add_sync_step(trace);
         trace.steps.sort_by_key(|(_, at)| *at);
         report.index = trace.index;
-        for (stage, at) in &trace.steps {
+        let stages = trace.steps.iter().map(|(stage, at)| (stage.step(), at));
+        for (step, at) in stages.chain(trace.notes.iter().map(|(text, at)| (&text[..], at))) {
             let ago_us = now.saturating_duration_since(*at).as_micros() as u64;
             let at_us = now_us.saturating_sub(ago_us);
-            report.steps.push(StepReport { step: stage.step().into(), at_us });
+            report.steps.push(StepReport { step: step.into(), at_us });
         }
         report
     }
@@ -124,7 +139,7 @@ fn find_or_insert(latest: &mut VecDeque<Trace>, id: NonZeroU64) -> &mut Trace {
     if let Some(position) = latest.iter().position(|trace| trace.id == id) {
         return &mut latest[position];
     }
-    latest.push_front(Trace { id, index: None, steps: Vec::new() });
+    latest.push_front(Trace { id, index: None, steps: Vec::new(), notes: Vec::new() });
     latest.truncate(TRACES_MAX);
     &mut latest[0]
 }

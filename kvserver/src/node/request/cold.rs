@@ -90,7 +90,7 @@ pub(super) fn prepare_writes<'a, 't>(
     // Without snapshots no room returns, and a deletion may be what lets one succeed.
     let paced_flags = match state.is_damaged || tier.is_disk_full.load(Relaxed) {
         true => Shortage::Disk.refused_flags(),
-        false => flag::WRITE | flag::MAY_REPLICATE,
+        false => flag::WRITE | flag::MAY_REPLICATE | flag::LUA,
     };
     // The Lock of a piece has waited in its place.
     let mut paced = batches.filter(|batch| batch.has(paced_flags) && !batch.has_piece()).peekable();

@@ -21,6 +21,7 @@
 //! A `KvClient` numbers its own requests. For those the node returns `Indefinite` at the split, and
 //! the client's `Router::execute` repeats the request with its number; see `client_batch.rs`.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use squall_api::partitions::GroupId;
@@ -188,6 +189,9 @@ impl RoutingTable {
             progress.has_pooled_session = true;
             progress.take_number(group, connection);
         }
+        if part.request.batch.may_cross {
+            self.fit_to_level(&mut progress.request);
+        }
         let begun = group.begin(&progress.request);
         if begun.is_none() && !part.request.is_read() {
             // The connection keeps the session for `send`, which takes the number again.
@@ -236,6 +240,9 @@ impl RoutingTable {
     ) -> SendResult {
         let last_attempt = loop {
             let group = self.of(progress.route.group);
+            if part.request.batch.may_cross {
+                self.fit_to_level(&mut progress.request);
+            }
             let failed = progress.failed.take();
             let attempt =
                 match failed.or_else(|| self.number(&mut progress, group, numbering).err()) {
@@ -318,6 +325,16 @@ impl RoutingTable {
         }
     }
 
+    /// Precedes each attempt at a request that may cross partitions. A node that has just started
+    /// learns the feature level only while its first requests wait.
+    #[inline(never)]
+    fn fit_to_level(&self, request: &mut Request) {
+        let may_cross = self.may_cross();
+        if request.batch.may_cross != may_cross {
+            Arc::make_mut(&mut request.batch).may_cross = may_cross;
+        }
+    }
+
     /// Numbers the write of a connection, unless it has its number from an earlier attempt.
     #[inline]
     fn number<'a>(
@@ -397,6 +414,10 @@ impl RoutingTable {
     /// Returns where a part goes by the latest routes, after the group of `stale` has split.
     #[cold]
     fn heir(&self, part: &Part, stale: Route) -> Heir {
+        let mut part = Part { request: part.request.clone(), ..*part };
+        if part.request.batch.may_cross {
+            self.fit_to_level(&mut part.request);
+        }
         part.heir(&self.of(stale.group).partition, self.routes())
     }
 }

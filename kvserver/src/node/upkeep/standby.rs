@@ -2,7 +2,7 @@
 //! `cluster/sites.rs` derives the lag from them.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use squall_api::partitions::{AssignmentState, Partition};
@@ -57,11 +57,17 @@ pub(crate) fn report_progress(
 fn send_report(shared: &Shared, to: NodeId, report: &Report) -> Option<()> {
     let client = shared.peers.client(to)?;
     let body = serde_json::to_vec(report).ok()?.into();
+    let sent = Instant::now();
     let response = client.call_while(Method::KV_SITE_REPORT, body, TIMEOUT, UNTRACED, &|| true);
-    let ReportResponse { lag_ms, is_unbounded } = serde_json::from_slice(&response.ok()?).ok()?;
+    let ReportResponse { lag_ms, is_unbounded, site_lag_ms } =
+        serde_json::from_slice(&response.ok()?).ok()?;
     let lag =
         if is_unbounded { Lag::Unbounded } else { Lag::AtMost(Duration::from_millis(lag_ms?)) };
     shared.node.sites.record_own_lag(shared.id, lag);
+    shared
+        .node
+        .sites
+        .record_site_complete_until(sent.checked_sub(Duration::from_millis(site_lag_ms?))?);
     Some(())
 }
 
@@ -92,6 +98,7 @@ pub(crate) fn serve_report(
     let response = ReportResponse {
         lag_ms: lag.and_then(Lag::bound).map(|lag| lag.as_millis() as u64),
         is_unbounded: lag == Some(Lag::Unbounded),
+        site_lag_ms: shared.node.sites.lag_of_site().map(|lag| lag.as_millis() as u64),
     };
     serde_json::to_vec(&response).map(Bytes::from)
 }

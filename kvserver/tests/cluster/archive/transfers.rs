@@ -12,6 +12,7 @@ use crate::split_backup::{beside, renew, restore, save, text};
 /// One in each partition.
 const ACCOUNTS: [&str; 4] = ["a", "b", "c", "d"];
 const CLIENTS: usize = 6;
+const TRANSFER: &str = "redis.call('decrby', KEYS[1], 7) redis.call('incrby', ARGV[1], 7)";
 
 /// Runs `work` during transfers, and lends it a function that waits for some more. Each transfer
 /// also replaces its client's receipt, a key in any partition.
@@ -26,8 +27,11 @@ fn with_transfers<R: Send>(cluster: &Cluster, work: impl FnOnce(&dyn Fn()) -> R 
                 for round in (0..).take_while(|_| !is_done.load(Relaxed)) {
                     let [from, to] = [client, round].map(|at| ACCOUNTS[at % 4]);
                     let receipt = format!("DEL {client}:{round};SET {client}:{} 1", round + 1);
-                    let reply =
-                        exec(&mut redis, &format!("DECRBY {from} 7;INCRBY {to} 7;{receipt}"));
+                    let transfer = match client % 2 {
+                        0 => format!("DECRBY {from} 7;INCRBY {to} 7"),
+                        _ => format!("EVAL \"{TRANSFER}\" 1 {from} {to}"),
+                    };
+                    let reply = exec(&mut redis, &format!("{transfer};{receipt}"));
                     assert!(reply.ends_with(" 1 OK]"), "{reply}");
                     count.fetch_add(1, Relaxed);
                 }

@@ -82,6 +82,11 @@ pub fn place(args: &[Bytes]) -> Parsed<impl Update> {
 }
 
 impl Call {
+    /// Returns the read that [`Call::copied_key`] recognizes.
+    pub fn record_of_source(key: &[u8]) -> Call {
+        fetch_of(key, None)
+    }
+
     /// Returns the key whose value has gone into another partition, if this call records one.
     pub fn copied_key(&self) -> Option<&Bytes> {
         (self.is_internal(Internal::Fetch) && self.args.len() == 2).then(|| &self.args[1])
@@ -105,7 +110,7 @@ pub(super) fn fetches(call: &Call, database: u8, bytes_max: u64) -> Vec<Located>
 
 /// Returns the calls that record a write's sources in their logs; see [`Call::copied_key`].
 pub(super) fn source_records(call: &Call, database: u8) -> impl Iterator<Item = Located> {
-    call.value_keys().map(move |key| (database, fetch_of(key, None)))
+    call.value_keys().map(move |key| (database, Call::record_of_source(key)))
 }
 
 fn fetch_of(key: &[u8], bytes_max: Option<u64>) -> Call {

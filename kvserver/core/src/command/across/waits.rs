@@ -10,7 +10,7 @@ use crate::command::data_types::stream::{ReadOptions, next_idle_ms, parse_id};
 use crate::command::prelude::*;
 use crate::command::{Blocking, Call, Group, Internal, Owner, Wait, flag};
 use crate::cross::{Encoded, encoded_enum, encoded_struct};
-use crate::store::types::{List, SortedSet, Stream};
+use crate::store::types::Stream;
 
 /// The first item of the push that [`Call::scattered`] returns.
 const SCATTERED: Frame = Frame::status("SCATTERED");
@@ -78,12 +78,13 @@ impl Awaited {
         }
     }
 
-    /// Returns how many such listeners should try `key` now.
+    /// Returns how many such listeners should try `key` now. Those that take something try in turn.
     pub(crate) fn supply(&self, db: Reader, key: &Bytes) -> usize {
         let stream = || db.find::<Stream>(key).ok().flatten();
         match self {
-            Awaited::Element => db.get::<List>(key).map_or(0, |list| list.len()),
-            Awaited::Member => db.get::<SortedSet>(key).map_or(0, |set| set.len()),
+            Awaited::Element | Awaited::Member => {
+                usize::from(db.record(key).is_some_and(|it| it.value_type() == self.value_type()))
+            }
             Awaited::Entry { after } => match stream().zip(parse_id(after).ok()) {
                 Some((stream, after)) if stream.after(after).next().is_some() => usize::MAX,
                 _ => 0,

@@ -74,6 +74,7 @@ pub struct Batch {
     /// [`Stop::UnknownScript`](crate::state_machine::Stop::UnknownScript).
     pub has_sought_scripts: bool,
     /// Its scripts and waits may use any slots. Its node continues those that leave the partition.
+    /// Below feature level 7 the node clears it in what it sends.
     pub may_cross: bool,
     pub calls: Vec<Call>,
 }

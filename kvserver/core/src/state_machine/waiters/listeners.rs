@@ -1,6 +1,6 @@
 //! The waiters that only wake their clients, whose keys are in several partitions.
 //!
-//! A key wakes one listener for each of its elements, oldest first. A woken listener keeps its
+//! A key with elements wakes only its oldest listener, since more would contend. That one keeps its
 //! place until its node removes or repeats it. Its end passes the turn on, so an element also finds
 //! a client if the woken one takes from another key, leaves or stalls.
 //!
@@ -20,7 +20,7 @@ const LISTENS: u8 = 0x40;
 /// A listener ends after this long, in log time. That wakes its client, which adds another.
 const LEASE_MS: u64 = 2 * 60 * 1000;
 /// The same for one that was woken.
-const TURN_MS: u64 = 50;
+const TURN_MS: u64 = 250;
 
 impl Waiter {
     pub(super) fn listens(&self) -> bool {
@@ -84,7 +84,8 @@ impl Waiters {
             let call = &self.all[&ticket].batch.calls[0];
             let Some(awaited) = Listener::of(call).and_then(|it| it.awaited) else { continue };
             // A value that cannot be read stops this replica, as it does in any write.
-            if db.store.has_tier() && call.warm(db.store, at.database.into()).is_err() {
+            let may_be_cold = value_type == Type::Stream && db.store.has_tier();
+            if may_be_cold && call.warm(db.store, at.database.into()).is_err() {
                 return;
             }
             let due_ms = awaited.due_ms(db.read(), &at.key);

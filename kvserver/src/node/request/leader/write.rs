@@ -301,7 +301,8 @@ impl Leader {
     fn make_room<'a>(&self, batches: impl Iterator<Item = &'a Batch>) -> Memory {
         let Some(reason) = self.memory.refusal() else { return Memory::Available };
         let needy = Vec::from_iter(batches.filter(|batch| may_need_memory(batch)));
-        // Perhaps nothing can be evicted now. A write that meets the lock is admitted again after it.
+        // Perhaps nothing can be evicted now. A write that meets the lock is admitted again after
+        // it.
         let meets_lock = |batch: &&Batch| self.shared.gauges.is_wholly_locked(batch.database);
         if needy.iter().any(meets_lock) && self.memory.eviction_order().is_some() {
             return Memory::Available;

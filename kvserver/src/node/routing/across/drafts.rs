@@ -6,6 +6,7 @@
 //! changing, it locks their whole databases, so every script ends.
 
 use std::collections::BTreeMap;
+use std::time::Instant;
 use std::{mem, slice};
 
 use squall_api::partitions::{DatabaseSet, GroupId};
@@ -49,6 +50,7 @@ pub(super) struct Drafts<'d, 'a> {
     /// The commands as which the leaders admit a Lock.
     pub admitted: &'d Batch,
     pub found: &'d mut Found,
+    pub started: Instant,
     pub run: Run,
 }
 
@@ -133,7 +135,7 @@ impl Drafts<'_, '_> {
 
     /// Renews all leases, and has the leaders admit the request again.
     pub fn renew(&mut self) -> Result<(), Setback> {
-        self.held.leased_at = std::time::Instant::now();
+        self.held.leased_at = Instant::now();
         self.lock_found(self.held.routes.iter().map(|it| (it.group, KeySet::default())).collect())
     }
 

@@ -4,7 +4,9 @@
 //! releases its locks, and takes them in the order of the groups. So no wait is part of a cycle.
 //! Before its Commit, an attempt never waits for an election while it holds locks.
 
+use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
@@ -87,7 +89,7 @@ pub(super) struct Held {
     pub attempt: AttemptId,
     /// The partitions that may have one.
     pub routes: Vec<Route>,
-    /// The replies of those that have granted it.
+    /// The latest reply of each that has granted it.
     pub grants: Vec<Ack>,
     /// No lease has begun earlier.
     pub leased_at: Instant,
@@ -116,6 +118,8 @@ pub(super) struct Driver<'a> {
     has_missed_leader: bool,
     /// What the drafts have shown that the request writes, for the limits on memory.
     pub expected_bytes: u64,
+    /// The nodes trace its Commit, and this one notes the other steps.
+    pub trace: Option<NonZeroU64>,
 }
 
 /// Stands for a connection in the node's own requests.
@@ -163,6 +167,14 @@ impl<'a> Driver<'a> {
             if_locked: IfLocked::Fail,
             has_missed_leader: false,
             expected_bytes: 0,
+            trace: None,
+        }
+    }
+
+    /// Adds a line to the request's trace, if it has one.
+    pub fn note(&self, text: fmt::Arguments) {
+        if let Some(id) = self.trace {
+            self.table.root().shared.traces.note(id, text.to_string());
         }
     }
 
@@ -177,8 +189,11 @@ impl<'a> Driver<'a> {
             match attempt(self, self.table.routes()) {
                 Ok(result) => return Ok(Ok(result)),
                 Err(Setback::Refused(error)) => return Ok(Err(error)),
-                Err(Setback::Conflict) => self.if_locked = IfLocked::Wait,
-                Err(Setback::Outdated) => {}
+                Err(Setback::Conflict) => {
+                    self.note(format_args!("has met a lock, and waits for its turn"));
+                    self.if_locked = IfLocked::Wait;
+                }
+                Err(Setback::Outdated) => self.note(format_args!("begins again")),
                 Err(Setback::Failed(
                     ExecuteFailure::NotLeader { .. } | ExecuteFailure::Unreachable(_),
                 )) => {
@@ -209,7 +224,8 @@ impl<'a> Driver<'a> {
     ) -> Vec<SendResult> {
         let part_of = |(route, batch): (Route, Batch)| {
             let kind = if batch.calls[0].is_query() { BatchKind::Read } else { BatchKind::Write };
-            Part { request: Request::new(kind, batch), route, successor }
+            let trace = self.trace.filter(|_| matches!(batch.step(), Some(Step::Commit { .. })));
+            Part { request: Request { trace, ..Request::new(kind, batch) }, route, successor }
         };
         let parts = Vec::from_iter(batches.into_iter().map(part_of));
         let (started, is_wanted) = (Instant::now(), self.is_wanted);
@@ -313,7 +329,9 @@ impl<'a> Driver<'a> {
             match self.ack_of(sent) {
                 Ok((ack, _)) if ack.verdict == Verdict::Granted => {
                     held.include(*route);
+                    held.grants.retain(|earlier| earlier.position.group != ack.position.group);
                     held.grants.push(ack);
+                    self.note(format_args!("has locked its keys in partition {}", route.group));
                 }
                 Ok(_) => result = result.and(Err(Setback::Outdated)),
                 // The lock is in doubt, but the transaction is not.

@@ -109,21 +109,30 @@ impl<'a> Plan<'a> {
         let replies = self.draft(&calls, setup.protocol, drafts)?;
         let mut by_group = BTreeMap::<_, VecDeque<_>>::new();
         for ((group, (database, call)), reply) in paced(calls).zip(replies) {
-            let is_tracked = self.tracks_reads() && call.keys().next().is_some();
-            if !call.is_query() || call.copied_key().is_some() || is_tracked {
-                let is_comparable = !call.is_query() && setup.protocol == self.request.protocol;
-                self.scripted
-                    .push(Scripted { group, expected: is_comparable.then(|| checksum(&reply)) });
-                self.scripted_bytes += argument_bytes(&call);
-                let piece = self.piece(group);
-                piece.calls.push((database, call));
-                piece.drafted += 1;
+            if !call.is_query() {
+                let is_comparable = setup.protocol == self.request.protocol;
+                self.keep((group, (database, call)), is_comparable.then(|| checksum(&reply)));
+            } else {
+                // For the client's cache, and so that an undo knows on what the writes depend.
+                for key in paced(call.keys()) {
+                    self.keep((group, (database, Call::record_of_source(key))), None);
+                }
             }
             by_group.entry(group).or_default().push_back(reply);
         }
         self.check_size(setup)?;
         let next_of = &mut |group: &GroupId| by_group.get_mut(group)?.pop_front();
         source.reply(command, setup, next_of).ok_or_else(|| Setback::unexpected(&[]))
+    }
+
+    /// Adds a script's call, whose effects the draft has.
+    fn keep(&mut self, (group, call): Placed, expected: Option<u32>) {
+        self.scripted.push(Scripted { group, expected });
+        self.scripted_bytes += argument_bytes(&call.1);
+        self.is_drafted |= !call.1.is_query();
+        let piece = self.piece(group);
+        piece.calls.push(call);
+        piece.drafted += 1;
     }
 
     /// Forgets the calls of the script that runs. The drafts must begin again.
@@ -139,13 +148,7 @@ impl<'a> Plan<'a> {
     }
 
     pub fn end_script(&mut self, reply: Frame) {
-        self.is_drafted |= !self.scripted.is_empty();
         self.sources.push(Source::Script(reply, mem::take(&mut self.scripted)));
-    }
-
-    /// A client's cache tracks only what a piece reads.
-    pub fn tracks_reads(&self) -> bool {
-        self.request.caller.as_ref().is_some_and(|caller| caller.tracks_reads)
     }
 
     /// Returns the calls that run in the place of a command, each with its partition.

@@ -2,7 +2,7 @@
 //! in the drafts at once, and its writes become part of the plan.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use squall_api::partitions::GroupId;
 use squall_kvserver_core::command::{
@@ -18,7 +18,7 @@ use super::plan::Plan;
 use super::spread::spread;
 use crate::node::request::Request;
 
-/// Its keys are locked meanwhile.
+/// For all runs of an attempt, whose keys are locked meanwhile.
 pub(in crate::node::routing) const SCRIPT_TIME_MAX: Duration = Duration::from_secs(30);
 
 const TOO_SLOW: Frame = Frame::error(
@@ -48,7 +48,6 @@ struct Script<'s, 'd, 'a, 'r> {
     drafts: &'s mut Drafts<'d, 'a>,
     request: &'s Request,
     setup: &'s Setup,
-    deadline: Instant,
     has_read_keys: bool,
     /// Why a call has had no reply.
     halt: Option<Halt>,
@@ -64,8 +63,7 @@ pub(super) fn add_script(
 ) -> Result<(), Halt> {
     let table = drafts.driver.table;
     table.stages.lend(setup.hash_key, |stage| {
-        let deadline = Instant::now() + SCRIPT_TIME_MAX;
-        Script { plan, drafts, request, setup, deadline, has_read_keys: false, halt: None }
+        Script { plan, drafts, request, setup, has_read_keys: false, halt: None }
             .perform(stage, command)
     })
 }
@@ -93,7 +91,8 @@ impl Script<'_, '_, '_, '_> {
         };
         // Redis 7.0 tracks the declared keys of a script that reads.
         let declared = Vec::from_iter(call.keys().cloned());
-        let is_tracked = self.has_read_keys && self.plan.tracks_reads() && !declared.is_empty();
+        let tracks_reads = scene.batch.caller.as_ref().is_some_and(|it| it.tracks_reads);
+        let is_tracked = self.has_read_keys && tracks_reads && !declared.is_empty();
         for last in load.into_iter().chain(is_tracked.then(|| Call::of("exists", &declared))) {
             self.run_in_drafts((database, &last), Protocol::Resp2)?;
         }
@@ -139,7 +138,7 @@ impl Script<'_, '_, '_, '_> {
         command: (u8, &Call),
         protocol: Protocol,
     ) -> Result<Frame, Setback> {
-        if Instant::now() >= self.deadline {
+        if self.drafts.started.elapsed() >= SCRIPT_TIME_MAX {
             return Err(Setback::Refused(TOO_SLOW));
         }
         let setup = &Setup { protocol, ..*self.setup };

@@ -7,6 +7,7 @@ use squall_client::execute::ExecuteFailure;
 use squall_kvserver_core::command::{Batch, Place, Setup, Waiting, flag};
 use squall_kvserver_core::cross::{Ack, Mode, Runner, Step, Verdict};
 use squall_kvserver_core::state_machine::BatchOutcome;
+use squall_kvserver_core::store::users::Limit;
 use squall_kvserver_frontend::Route;
 use squall_raft::bugs::{Bug, planted};
 use squall_resp::Frame;
@@ -75,7 +76,11 @@ fn run_commands<'r>(
     plan.complete(setup, &mut |it| drafts.send(it))?;
     // A single command may exceed a limit on memory, as in a whole database.
     let is_limited = batch.has(flag::TRANSACTION | flag::LUA) && batch.waiting == Waiting::Never;
-    if is_limited && plan.written_bytes() > UNEXPECTED_BYTES_MAX && plan.may_grow() {
+    let access = &drafts.driver.table.node.front_state.access;
+    let quota =
+        batch.caller.as_ref().and_then(|it| access.users().resolve(&it.user).limit(Limit::Memory));
+    let unexpected_bytes_max = quota.unwrap_or(u64::MAX).min(UNEXPECTED_BYTES_MAX);
+    if is_limited && plan.written_bytes() > unexpected_bytes_max && plan.may_grow() {
         drafts.driver.expected_bytes = plan.written_bytes();
         drafts.renew()?;
     }
@@ -94,6 +99,7 @@ impl<'a> Driver<'a> {
         let batch = &*request.batch;
         // No limit refuses a read.
         let admitted = if request.is_read() { &Batch::default() } else { batch };
+        self.trace = request.trace;
         let found = &mut Found::of(batch);
         let result = self.retry(|driver, routes| {
             let claims = claims_of(routes, batch, Mode::Write, |all| {
@@ -109,6 +115,7 @@ impl<'a> Driver<'a> {
                 routes,
                 admitted,
                 found,
+                started: Instant::now(),
                 run: Run::default(),
             };
             let halt = match plan(drafts, request, &mut setup) {
@@ -151,6 +158,7 @@ impl<'a> Driver<'a> {
         let attempt = held.attempt;
         let home_at = pieces.partition_point(|(route, _)| route.group < attempt.home);
         let (home, of_home) = pieces.remove(home_at);
+        self.note(format_args!("sends the commit to partition {}", home.group));
         let commit = Step::Commit {
             attempt,
             time_ms,
@@ -169,6 +177,7 @@ impl<'a> Driver<'a> {
         let finished = self.finish(&finish, &pieces).ok_or_else(|| {
             committed_but("a partition has not responded; it runs its part when it has a leader")
         })?;
+        self.note(format_args!("has finished in all partitions"));
         self.table.forget_soon(attempt, finished.iter().map(|(ack, _)| ack.position));
         let mut replies = Vec::from_iter(finished.into_iter().map(|(_, reply)| reply));
         replies.insert(home_at, reply);

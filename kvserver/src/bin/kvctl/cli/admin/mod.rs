@@ -6,6 +6,7 @@ pub mod log_level;
 pub mod members;
 pub mod partitions;
 pub mod placement;
+mod rewind;
 pub mod site;
 pub mod snapshot;
 pub mod staging;

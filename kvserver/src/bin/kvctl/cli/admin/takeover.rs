@@ -17,6 +17,7 @@ use squall_archive::Utc;
 use squall_client::AdminClient;
 
 use super::placement::{Watch, name_nodes, until_caught_up, until_whole};
+use super::rewind::Cut;
 use super::site;
 use crate::cli::output::Progress;
 use crate::cli::{Cluster, NOT_DONE};
@@ -30,8 +31,9 @@ const LAG_SECONDS_MIN: f64 = 2.0;
 /// A node may replay a long log when it restarts.
 const RESTART_TIMEOUT_MIN: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// A log that is committed by a takeover may reveal a split, whose partitions need another.
-const ROUNDS_MAX: usize = 3;
+/// A log that is committed by a takeover may reveal a split, whose partitions need another. A
+/// rewind may precede each.
+const ROUNDS_MAX: usize = 6;
 
 const ARCHIVE_HINT: &str = "if an archive has writes that are lost, `kvctl backup run` ends, and \
     needs a new URL; `kvctl backup log` lists those writes";
@@ -50,6 +52,9 @@ nodes stay stopped: until they notice the takeover, they may accept writes that 
 To bring them back, start them with empty directories, and run `kvctl site add`. It is safe to
 interrupt the command, and to repeat it once all survivors respond again.
 
+A transaction across partitions stays whole: if one partition lacks its part, the others end before
+theirs. --uneven keeps those writes.
+
 If both sites are up, use `kvctl site switch`. If the root group has a quorum, and only partitions
 are down, use `kvctl partition recover`.
 
@@ -65,6 +70,9 @@ pub struct Takeover {
     /// Continue even if a partition has no surviving copy.
     #[arg(long)]
     force: bool,
+    /// Keep all surviving writes, even the parts of transactions whose other parts are lost.
+    #[arg(long)]
+    uneven: bool,
 }
 
 type Reports = BTreeMap<u64, NodeReport>;
@@ -76,6 +84,8 @@ struct Scene {
     /// The groups without a quorum that have a copy, and those that have none.
     down: Vec<GroupId>,
     without_copy: Vec<GroupId>,
+    /// The groups with a quorum, also those that a lagging root does not list.
+    serving: BTreeSet<GroupId>,
     root: Redundancy,
     /// Whether a voter of a group that is down is silent, but still a member.
     needs_lost_voter: bool,
@@ -89,9 +99,23 @@ impl Scene {
             members.iter().partition(|id| reports.contains_key(id));
         let down = || groups.iter().filter(|it| it.is_down());
         let needs_lost_voter = down().flat_map(|it| &it.voters).any(|id| lost.contains(id));
-        let (down, without_copy) =
+        let (down, without_copy): (Vec<_>, _) =
             down().map(|it| it.group).partition(|group| survey.furthest(*group).is_some());
-        Self { survivors, lost, down, without_copy, root: groups[0].clone(), needs_lost_voter }
+        let running = reports.values().flat_map(|it| &it.replicas).map(|it| it.partition.group);
+        let has_quorum = |group| match groups.iter().find(|it| it.group == group) {
+            Some(listed) => !listed.is_down(),
+            None => survey.leader(group).is_some(),
+        };
+        let serving = running.filter(|group| has_quorum(*group)).collect();
+        Self {
+            survivors,
+            lost,
+            serving,
+            down,
+            without_copy,
+            root: groups[0].clone(),
+            needs_lost_voter,
+        }
     }
 }
 
@@ -103,6 +127,7 @@ impl Takeover {
         self.check(&mut admin, &reports, &scene)?;
         let loss =
             (!scene.down.is_empty()).then(|| Loss::of(&mut admin, &reports, &scene)).transpose()?;
+        let mut cut = self.find_cut(&mut admin, &scene, &line)?;
         if !self.dry_run {
             let no_copy = list(&scene.without_copy);
             ensure!(
@@ -110,10 +135,13 @@ impl Takeover {
                 "no node that responds has a copy of these partitions: {no_copy}. Start all \
                  surviving nodes; or add --force, and then use `kvctl partition recover`"
             );
-            take_over(cluster, &mut admin, reports, &line).context(
+            cut = self.take_over(cluster, &mut admin, reports, &line).context(
                 "the takeover may have begun; repeat the command once all survivors respond",
             )?;
         }
+        let is_bounded = self.uneven || !cut.uses_older_copy;
+        let loss =
+            loss.map(|it| Loss { complete_until_ms: it.complete_until_ms.filter(|_| is_bounded) });
         let (survivors, would) = (name_nodes(&scene.survivors), self.dry_run);
         let without = if scene.lost.is_empty() {
             "".into()
@@ -125,7 +153,20 @@ impl Takeover {
             false => format!("The cluster continues on {survivors}{without}."),
         };
         text.extend(loss.as_ref().map(|loss| format!("\n{}", loss.describe(&scene))));
+        let uneven = Vec::from_iter(cut.rewinds.keys().copied());
+        let (rewound, torn) = if self.uneven { (vec![], uneven) } else { (uneven, vec![]) };
+        if !rewound.is_empty() {
+            let (entries, groups) = (cut.entries, list(&rewound));
+            text += &format!(
+                "\nThat includes {entries} log entries of the partitions {groups}, which would \
+                 tear transactions."
+            );
+        } else if !torn.is_empty() {
+            text += &format!("\nThe partitions {} may have parts of transactions.", list(&torn));
+        }
         let json = json!({
+            "rewound_partitions": rewound,
+            "torn_partitions": torn,
             "dry_run": would,
             "survivors": scene.survivors,
             "lost_nodes": scene.lost,
@@ -151,6 +192,64 @@ impl Takeover {
             .context("the cluster serves, with too few replicas")?;
         line.warn(format_args!("the cluster is whole.{}", whole.caveat()));
         Ok(ExitCode::SUCCESS)
+    }
+
+    /// Fails if transactions cannot stay whole, and the operator has not accepted that.
+    fn find_cut(&self, admin: &mut AdminClient, scene: &Scene, line: &Progress) -> Result<Cut> {
+        if scene.down.iter().all(|group| group.is_root()) {
+            return Ok(Cut::default());
+        }
+        line.show(format_args!("comparing the logs of the partitions"))?;
+        let cut = match Cut::find(admin, &scene.survivors, &scene.serving, &scene.without_copy) {
+            Err(error) if self.uneven => {
+                line.warn(format_args!("any partition may have parts of transactions: {error:#}"));
+                Cut::default()
+            }
+            found => found.context("cannot check the transactions; --uneven does without")?,
+        };
+        ensure!(
+            self.uneven || cut.stuck.is_empty(),
+            "the partitions {} have parts of transactions that others lack, and cannot drop them. \
+             Start all surviving nodes, restore a backup, or accept those parts with --uneven",
+            list(&cut.stuck)
+        );
+        Ok(cut)
+    }
+
+    /// Returns the cut that it has found, once each group that has a copy has a leader.
+    fn take_over(
+        &self,
+        cluster: &Cluster,
+        admin: &mut AdminClient,
+        mut reports: Reports,
+        line: &Progress,
+    ) -> Result<Cut> {
+        let mut cut = Cut::default();
+        for _ in 0..ROUNDS_MAX {
+            let scene @ Scene { survivors, down, .. } = &Scene::of(&reports);
+            if down.is_empty() {
+                return Ok(cut);
+            }
+            let takeover = fence(admin, survivors)?;
+            let found = self.find_cut(admin, scene, line)?;
+            reports = if self.uneven || found.rewinds.is_empty() {
+                let heirs = admin.take_over(takeover, survivors, down)?;
+                until_restarted(cluster, admin, survivors, line, |_, reports| {
+                    let survey = Survey::of(reports.values());
+                    let has_split = |group| survey.partitions().iter().all(|it| it.group != group);
+                    heirs
+                        .keys()
+                        .all(|&it| survey.leader(it).is_some() || has_split(it) && !it.is_root())
+                })?
+            } else {
+                found.order(admin, takeover)?;
+                until_restarted(cluster, admin, survivors, line, |admin, reports| {
+                    Scene::of(reports).down == *down && found.is_made(admin)
+                })?
+            };
+            cut.add(found);
+        }
+        bail!("some partitions still have no quorum")
     }
 
     /// Refuses what is surely a slip.
@@ -246,48 +345,41 @@ fn observe_silence(admin: &mut AdminClient, timeout: Duration, line: &Progress) 
     }
 }
 
-/// Returns once each group that has a copy has a leader.
-fn take_over(
+/// Makes the survivors refuse all other nodes.
+fn fence(admin: &mut AdminClient, survivors: &[u64]) -> Result<squall_api::partitions::Takeover> {
+    let mut number = 0;
+    for id in survivors {
+        number = number.max(admin.log_ends(*id)?.takeovers);
+    }
+    let random = getrandom::u32().map_err(|error| anyhow!("no random numbers: {error}"))?;
+    let number = number.checked_add(1).context("the cluster has had too many takeovers")?;
+    let takeover = squall_api::partitions::Takeover { number, random };
+    survivors.iter().try_for_each(|id| admin.fence(*id, takeover).map(drop))?;
+    Ok(takeover)
+}
+
+/// Returns the reports once all survivors respond, and `is_done`.
+fn until_restarted(
     cluster: &Cluster,
     admin: &mut AdminClient,
-    mut reports: Reports,
+    survivors: &[u64],
     line: &Progress,
-) -> Result<()> {
-    for _ in 0..ROUNDS_MAX {
-        let Scene { survivors, down, .. } = Scene::of(&reports);
-        if down.is_empty() {
-            return Ok(());
+    is_done: impl Fn(&mut AdminClient, &Reports) -> bool,
+) -> Result<Reports> {
+    let started = Instant::now();
+    loop {
+        sleep(POLL_INTERVAL);
+        let reports = admin.partition_reports().unwrap_or_default();
+        if survivors.iter().all(|id| reports.contains_key(id)) && is_done(admin, &reports) {
+            return Ok(reports);
         }
-        let mut number = 0;
-        for id in &survivors {
-            number = number.max(admin.log_ends(*id)?.takeovers);
-        }
-        let random = getrandom::u32().map_err(|error| anyhow!("no random numbers: {error}"))?;
-        let number = number.checked_add(1).context("the cluster has had too many takeovers")?;
-        let takeover = squall_api::partitions::Takeover { number, random };
-        let heirs = admin.take_over(takeover, &survivors, &down)?;
-        let started = Instant::now();
-        loop {
-            sleep(POLL_INTERVAL);
-            reports = admin.partition_reports().unwrap_or_default();
-            let survey = Survey::of(reports.values());
-            let is_led = |group: &GroupId| {
-                survey.leader(*group).is_some()
-                    || survey.partitions().iter().all(|it| it.group != *group) && !group.is_root()
-            };
-            if survivors.iter().all(|id| reports.contains_key(id)) && heirs.keys().all(is_led) {
-                break;
-            }
-            ensure!(
-                started.elapsed() < cluster.timeout.max(RESTART_TIMEOUT_MIN),
-                "not all of {} have restarted; see their logs. A long replay needs a longer \
-                 --timeout",
-                name_nodes(&survivors)
-            );
-            line.show(format_args!("waiting for the nodes to restart"))?;
-        }
+        ensure!(
+            started.elapsed() < cluster.timeout.max(RESTART_TIMEOUT_MIN),
+            "not all of {} have restarted; see their logs. A long replay needs a longer --timeout",
+            name_nodes(survivors)
+        );
+        line.show(format_args!("waiting for the nodes to restart"))?;
     }
-    bail!("some partitions still have no quorum")
 }
 
 struct Loss {

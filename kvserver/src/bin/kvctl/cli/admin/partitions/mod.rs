@@ -72,7 +72,7 @@ Exit code 2: a partition has no leader.";
 pub enum Database {
     /// List the databases that have keys or partitions, with their counts of cross-slot commands.
     ///
-    /// A cross-slot command uses keys of several hash slots, so it is slower or fails once the
+    /// A cross-slot command, such as `SWAPDB`, uses several hash slots and fails once the
     /// database is divided among partitions. Each node counts these commands from its start.
     List,
     /// Split (shard) a database into partitions, without downtime.
