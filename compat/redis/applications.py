@@ -264,6 +264,9 @@ class DividedTrial(Trial):
             self.advance(jobs, f"without node {victim}")
         cluster.start(victim)
         cluster.wait_until_ready()
+        # A node refuses logins with CLUSTERDOWN while it starts.
+        with cluster.connect(victim) as connection:
+            connection("CONFIG", "RESETSTAT")
         self.advance(jobs, "after the restart")
         self.errors_allowed = 0 if self.keeps_node else self.errors()
         self.check_errors("after the kill")
