@@ -265,7 +265,7 @@ def compare_with(judge: Judge, options: argparse.Namespace) -> bool:
     # The timeouts of redis-server are as precise as its hz.
     reference_setup = Setup("redis", redis_options=("--hz", "500"), redis_program=judge.program)
     setup = reference_setup if options.server == "redis" else Setup.from_options(options)
-    is_divided = any(setting.startswith("partitions=") for setting in setup.settings)
+    is_divided = options.divided or any(it.startswith("partitions=") for it in setup.settings)
 
     def is_sent(command: Command) -> bool:
         return disagreements.is_sent(judge.name, command) and (not is_divided or can_cross(command))

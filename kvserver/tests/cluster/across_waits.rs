@@ -30,6 +30,11 @@ fn waits_end_as_in_a_whole_database() {
         let reply = waiter.next();
         assert!(reply.starts_with(expected), "{wait}: {reply}");
     }
+    redis.run(&format!("FLUSHDB;{groups}"));
+    let mut heir = block(&cluster, 2, &read_group.replace("BLOCK", "CLAIM 100 BLOCK"));
+    exec(redis, "XADD b 1 f 1;XREADGROUP GROUP g other STREAMS b >");
+    assert!(heir.next().starts_with("[[b [[1-0"));
+
     let at_once = "FLUSHDB;RPUSH b 1;RPUSH c 2;BLPOP a c b 0;BLPOP a c b 0;BLPOP a c b 0.05";
     assert_eq!(redis.run(at_once), "OK, 1, 1, [c 2], [b 1], nil");
     assert!(redis.run("SET a 1;BLPOP b a 0").contains("WRONGTYPE"));
@@ -40,7 +45,8 @@ fn waits_end_as_in_a_whole_database() {
 fn oldest_client_is_served_and_an_unused_turn_passes_on() {
     let cluster = start();
     let redis = &mut cluster.redis(1);
-    let waiters = [3, 1, 2].map(|node| block(&cluster, node, "BLPOP a b 0"));
+    let waiters = [(3, "a b"), (1, "b"), (2, "c b"), (1, "a b")]
+        .map(|(node, keys)| block(&cluster, node, &format!("BLPOP {keys} 0")));
     for (number, mut waiter) in waiters.into_iter().enumerate() {
         redis.run(&format!("RPUSH b {number}"));
         assert_eq!(waiter.next(), format!("[b {number}]"));

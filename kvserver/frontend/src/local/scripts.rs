@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use squall_kvserver_core::command::prelude::{Outcome, Parsed, ensure, is};
-use squall_kvserver_core::command::{Call, flag};
+use squall_kvserver_core::command::{Call, Local, flag};
 use squall_resp::Frame;
 
 use crate::Connection;
@@ -20,7 +20,11 @@ pub fn check_busy(connection: &Connection, call: &Call) -> Parsed<()> {
     if !connection.front.long_scripts.is_any() || call.spec.has(flag::ALLOW_BUSY) {
         return Ok(());
     }
-    blocking_script(connection, call).map_or(Ok(()), |script| Err(script.busy()))
+    let queued = if call.spec.is(Local::Exec) { connection.transaction.calls() } else { &[] };
+    let mut calls = [call].into_iter().chain(queued);
+    calls
+        .find_map(|call| blocking_script(connection, call))
+        .map_or(Ok(()), |script| Err(script.busy()))
 }
 
 /// With partitions, a script refuses only the commands for its own partition.

@@ -187,7 +187,7 @@ impl GroupHandle {
             ExecuteFailure::Stopped
                 if self.outlives_replica() || self.has_passed_on(&request.batch) =>
             {
-                no_leader(failure)
+                no_leader(NO_LEADER)
             }
             _ => Attempt::Rejected(failure),
         }

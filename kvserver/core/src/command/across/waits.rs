@@ -11,6 +11,7 @@ use crate::command::prelude::*;
 use crate::command::{Blocking, Call, Group, Internal, Owner, Wait, flag};
 use crate::cross::{Encoded, encoded_enum, encoded_struct};
 use crate::store::types::Stream;
+use crate::store::types::stream::Id;
 
 /// The first item of the push that [`Call::scattered`] returns.
 const SCATTERED: Frame = Frame::status("SCATTERED");
@@ -105,6 +106,13 @@ impl Awaited {
     /// Returns the log time from which `key` has something without a further change.
     pub(crate) fn due_ms(&self, db: Reader, key: &Bytes) -> Option<u64> {
         let &Awaited::Delivery { ref group, claim_idle_ms } = self else { return None };
+        let (idle_ms, stream) = (claim_idle_ms?, db.find::<Stream>(key).ok()??);
+        // Only the client's next try orders them.
+        if let Some(unordered) = stream.group(group).filter(|it| !it.is_ordered_by_delivery()) {
+            let pending = unordered.pending_in(Id::MIN..=Id::MAX, None);
+            let oldest_ms = pending.map(|it| it.delivered_ms).min()?;
+            return Some(oldest_ms.saturating_add(idle_ms).max(db.now_ms + 1));
+        }
         let keys = core::slice::from_ref(key);
         next_idle_ms(db, &ReadOptions { group, claim_idle_ms, keys, ..ReadOptions::default() })
     }
@@ -114,7 +122,9 @@ impl Call {
     /// Returns what this blocking command gets instead of a reply if no partition has all its keys.
     /// That names the command, because a wait before a split may have resolved its `$`.
     pub fn scattered(&self) -> Frame {
-        Frame::Push([SCATTERED].into_iter().chain(self.args.iter().map(Frame::from)).collect())
+        // Only the leader has the name as the client has spelled it.
+        let head = [SCATTERED, Frame::bulk(self.spec.word)];
+        Frame::Push(head.into_iter().chain(self.args[1..].iter().map(Frame::from)).collect())
     }
 
     /// Reverses [`Self::scattered`].
@@ -146,5 +156,18 @@ impl Call {
             false => Awaited::Entry { after: id.clone() },
         };
         read.streams().map(|(key, id)| (key.clone(), awaited(id))).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn scattered_reply_is_equal_on_all_replicas_and_names_its_command() {
+        let [sent, decoded] =
+            ["BLPOP", "blpop"].map(|name| Call::of(name, &["a", "b", "0"].map(Bytes::from)));
+        assert_eq!(sent.scattered(), decoded.scattered());
+        assert_eq!(Call::of_scattered(&sent.scattered()).unwrap().args, decoded.args);
     }
 }

@@ -74,6 +74,14 @@ impl Waiters {
         waiter
     }
 
+    /// Returns the oldest listener for what the waiters of `queue` wait for.
+    pub(super) fn first_listener(&self, queue: &QueueId) -> Option<Ticket> {
+        self.first_in_queue(
+            &QueueId { type_number: queue.type_number | LISTENS, ..queue.clone() },
+            0,
+        )
+    }
+
     /// Wakes as many listeners for one type as the key can supply.
     pub(super) fn wake_listeners(&mut self, db: &mut Writer, at: &DatabaseKey, value_type: Type) {
         let queue = QueueId { at: at.clone(), type_number: value_type as u8 | LISTENS };

@@ -69,6 +69,10 @@ impl Waiters {
             if !is_stream && db.read().record(&at.key).map(Record::value_type) != Some(value_type) {
                 return;
             }
+            // An older listener has its turn first, and its end makes the key ready again.
+            if !is_stream && self.first_listener(&queue).is_some_and(|first| first < ticket) {
+                return;
+            }
             let waiter = &self.all[&ticket];
             if db.store.locks().stop(&waiter.batch.calls[0], at.database)
                 && !planted(Bug::WaiterIgnoresLock)
