@@ -67,8 +67,8 @@ mod users;
 mod values;
 
 pub use across::{
-    Awaited, Composite, Confirmation, Demand, DraftRequest, Drafting, Finding, Listener, Located,
-    Performance, Replacement, Scene, Setup, Stage, Stamp,
+    Composite, Confirmation, Demand, DraftRequest, Drafting, Finding, Listener, Located,
+    Performance, Replacement, Scene, Setup, Stage, Stamp, Wanted,
 };
 pub use batch::{Batch, Caller, Owner, Waiting};
 pub(crate) use blocking::{Blocking, Wait};

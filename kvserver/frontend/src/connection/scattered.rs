@@ -61,7 +61,7 @@ impl Connection<'_> {
         let delivery = self.reply_after_wait(&wait.batch, reply, wait.served);
         if wait.served == Served::AfterWait {
             self.flush();
-            self.send_listeners(&wait, |listener| Listener { awaited: None, ..listener });
+            self.send_listeners(&wait, |listener| Listener { wanted: None, ..listener });
         }
         delivery
     }
@@ -119,7 +119,7 @@ impl Connection<'_> {
 
     /// Runs a pop or a move on as few keys as it can. Returns `None` if those have become empty.
     fn pop_first(&mut self, call: &Call, waiting: &Waiting) -> Parsed<Option<Frame>> {
-        let sources = Vec::from_iter(call.awaited().into_iter().map(|(key, _)| key));
+        let sources = Vec::from_iter(call.wanted().into_iter().map(|(key, _)| key));
         let reads = sources.iter().map(|key| Call::of("exists", slice::from_ref(key)));
         let found = self.execute_apart(reads.collect(), BatchKind::Read);
         let first = found.iter().position(|exists| *exists == Some(true.into()));
@@ -175,8 +175,8 @@ impl Connection<'_> {
     /// Sends a listener to each key, and returns whether all have arrived.
     fn send_listeners(&mut self, wait: &Wait, adjust: impl Fn(Listener) -> Listener) -> bool {
         let (owner, token) = (self.front.shared.owner, wait.token);
-        let calls = (0..).zip(wait.batch.calls[0].awaited()).map(|(position, (key, awaited))| {
-            adjust(Listener { owner, token, position, awaited: Some(awaited) }).at(key)
+        let calls = (0..).zip(wait.batch.calls[0].wanted()).map(|(position, (key, wanted))| {
+            adjust(Listener { owner, token, position, wanted: Some(wanted) }).at(key)
         });
         let replies = self.execute_apart(calls.collect(), BatchKind::Write);
         replies.iter().all(|reply| *reply == Some(Frame::OK))

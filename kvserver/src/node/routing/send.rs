@@ -32,10 +32,10 @@ use squall_kvserver_frontend::{ClientSession, IsWanted, Route};
 use squall_raft::bugs::{Bug, planted};
 use squall_raft::core::types::NodeId;
 
-use super::across::SCRIPT_TIME_MAX;
 use super::numbering::Numbering;
 use super::part::{Heir, Part, Successor};
 use super::retry::{self, Facts, Next};
+use super::stages::SCRIPT_TIME_MAX;
 use super::table::RoutingTable;
 use crate::node::request::{Attempt, Begun, Executed, GroupHandle, NO_LEADER, Request, Waiting};
 

@@ -1,10 +1,14 @@
 //! The node's interpreters for scripts across partitions. Their number bounds the memory of Lua.
 
+use std::time::Duration;
+
 use parking_lot::Mutex;
 use squall_fiber::sync::Semaphore;
 use squall_kvserver_core::command::Stage;
 
 const STAGES_MAX: usize = 16;
+/// For all runs of an attempt, whose keys are locked meanwhile.
+pub(super) const SCRIPT_TIME_MAX: Duration = Duration::from_secs(30);
 
 pub(super) struct Stages {
     permits: Semaphore,

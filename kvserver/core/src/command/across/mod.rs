@@ -30,4 +30,4 @@ pub(super) use self::stage::{brief, remember};
 pub(super) use self::steps::misplaced_step;
 pub(super) use self::transport::{fetch, place};
 pub(super) use self::waits::listen;
-pub use self::waits::{Awaited, Listener};
+pub use self::waits::{Listener, Wanted};

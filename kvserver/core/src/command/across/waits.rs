@@ -18,7 +18,7 @@ const SCATTERED: Frame = Frame::status("SCATTERED");
 
 /// What a listener waits for at its key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Awaited {
+pub enum Wanted {
     Element,
     Member,
     Entry { after: Bytes },
@@ -33,17 +33,17 @@ pub struct Listener {
     /// That of the key among the command's.
     pub position: u64,
     /// `None` removes the listener.
-    pub awaited: Option<Awaited>,
+    pub wanted: Option<Wanted>,
 }
 
-encoded_enum!(Awaited {
+encoded_enum!(Wanted {
     0 => Element,
     1 => Member,
     2 => Entry { after },
     3 => Delivery { group, claim_idle_ms }
 });
 encoded_struct!(Owner { node_id, run });
-encoded_struct!(Listener { owner, token, position, awaited });
+encoded_struct!(Listener { owner, token, position, wanted });
 
 impl Listener {
     pub fn at(&self, key: Bytes) -> Call {
@@ -62,7 +62,7 @@ pub fn listen(args: &[Bytes]) -> Parsed<impl Update> {
     Ok(move |db: &mut Writer| {
         // A slice would keep a whole message between nodes in memory.
         let args = Vec::from_iter(args.iter().map(|it| Bytes::copy_from_slice(it)));
-        let value_type = listener.awaited.as_ref().map_or(Type::List, Awaited::value_type);
+        let value_type = listener.wanted.as_ref().map_or(Type::List, Wanted::value_type);
         let keys = vec![args[1].clone()];
         db.blocking =
             Blocking::Waits(Wait { keys, value_type, timeout_ms: None, retry_ms: None, args });
@@ -70,12 +70,12 @@ pub fn listen(args: &[Bytes]) -> Parsed<impl Update> {
     })
 }
 
-impl Awaited {
+impl Wanted {
     fn value_type(&self) -> Type {
         match self {
-            Awaited::Element => Type::List,
-            Awaited::Member => Type::SortedSet,
-            Awaited::Entry { .. } | Awaited::Delivery { .. } => Type::Stream,
+            Wanted::Element => Type::List,
+            Wanted::Member => Type::SortedSet,
+            Wanted::Entry { .. } | Wanted::Delivery { .. } => Type::Stream,
         }
     }
 
@@ -83,14 +83,14 @@ impl Awaited {
     pub(crate) fn supply(&self, db: Reader, key: &Bytes) -> usize {
         let stream = || db.find::<Stream>(key).ok().flatten();
         match self {
-            Awaited::Element | Awaited::Member => {
+            Wanted::Element | Wanted::Member => {
                 usize::from(db.record(key).is_some_and(|it| it.value_type() == self.value_type()))
             }
-            Awaited::Entry { after } => match stream().zip(parse_id(after).ok()) {
+            Wanted::Entry { after } => match stream().zip(parse_id(after).ok()) {
                 Some((stream, after)) if stream.after(after).next().is_some() => usize::MAX,
                 _ => 0,
             },
-            Awaited::Delivery { group, .. } => {
+            Wanted::Delivery { group, .. } => {
                 // A reader also learns that its group is gone.
                 let is_drained = stream().is_some_and(|stream| {
                     stream.group(group).is_some_and(|group| {
@@ -105,7 +105,7 @@ impl Awaited {
 
     /// Returns the log time from which `key` has something without a further change.
     pub(crate) fn due_ms(&self, db: Reader, key: &Bytes) -> Option<u64> {
-        let &Awaited::Delivery { ref group, claim_idle_ms } = self else { return None };
+        let &Wanted::Delivery { ref group, claim_idle_ms } = self else { return None };
         let (idle_ms, stream) = (claim_idle_ms?, db.find::<Stream>(key).ok()??);
         // Only the client's next try orders them.
         if let Some(unordered) = stream.group(group).filter(|it| !it.is_ordered_by_delivery()) {
@@ -142,20 +142,20 @@ impl Call {
     }
 
     /// Returns the keys at which a blocking command waits. An `XREAD` must have plain ids.
-    pub fn awaited(&self) -> Vec<(Bytes, Awaited)> {
+    pub fn wanted(&self) -> Vec<(Bytes, Wanted)> {
         if self.spec.group != Group::Stream {
             let is_list = self.spec.group == Group::List;
-            let awaited = if is_list { Awaited::Element } else { Awaited::Member };
+            let wanted = if is_list { Wanted::Element } else { Wanted::Member };
             let sources = self.spec.keys[0].positions(&self.args);
-            return sources.map(|at| (self.args[at].clone(), awaited.clone())).collect();
+            return sources.map(|at| (self.args[at].clone(), wanted.clone())).collect();
         }
         let read @ ReadOptions { group, claim_idle_ms, .. } =
             ReadOptions::parse(&self.args, LEVEL).unwrap_or_default();
-        let awaited = |id: &Bytes| match self.spec.has(flag::WRITE) {
-            true => Awaited::Delivery { group: Bytes::copy_from_slice(group), claim_idle_ms },
-            false => Awaited::Entry { after: id.clone() },
+        let wanted = |id: &Bytes| match self.spec.has(flag::WRITE) {
+            true => Wanted::Delivery { group: Bytes::copy_from_slice(group), claim_idle_ms },
+            false => Wanted::Entry { after: id.clone() },
         };
-        read.streams().map(|(key, id)| (key.clone(), awaited(id))).collect()
+        read.streams().map(|(key, id)| (key.clone(), wanted(id))).collect()
     }
 }
 

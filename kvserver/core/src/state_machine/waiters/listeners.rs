@@ -38,7 +38,7 @@ impl Waiters {
         if let Some(ticket) = ticket {
             self.end_listener(ticket);
         }
-        if listener.awaited.is_none() {
+        if listener.wanted.is_none() {
             return;
         }
         let batch = Batch {
@@ -90,15 +90,15 @@ impl Waiters {
             let Some(ticket) = self.first_in_queue(&queue, lowest_ticket) else { return };
             lowest_ticket = ticket + 1;
             let call = &self.all[&ticket].batch.calls[0];
-            let Some(awaited) = Listener::of(call).and_then(|it| it.awaited) else { continue };
+            let Some(wanted) = Listener::of(call).and_then(|it| it.wanted) else { continue };
             // A value that cannot be read stops this replica, as it does in any write.
             let may_be_cold = value_type == Type::Stream && db.store.has_tier();
             if may_be_cold && call.warm(db.store, at.database.into()).is_err() {
                 return;
             }
-            let due_ms = awaited.due_ms(db.read(), &at.key);
+            let due_ms = wanted.due_ms(db.read(), &at.key);
             let supply =
-                supplies.entry(awaited).or_insert_with_key(|it| it.supply(db.read(), &at.key));
+                supplies.entry(wanted).or_insert_with_key(|it| it.supply(db.read(), &at.key));
             if *supply > 0 {
                 *supply -= 1;
                 if self.end_by(ticket, db.now_ms + TURN_MS) {

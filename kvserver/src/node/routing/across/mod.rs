@@ -29,7 +29,6 @@ use squall_kvserver_core::state_machine::{BatchOutcome, Stop};
 use squall_kvserver_frontend::{ClientSession, IsWanted};
 
 use self::driver::Driver;
-pub(super) use self::script::SCRIPT_TIME_MAX;
 use super::dispatch::{Dispatched, Dispatcher};
 use super::numbering::Numbering;
 use super::part::{Part, Successor};

@@ -2,7 +2,6 @@
 //! in the drafts at once, and its writes become part of the plan.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use squall_api::partitions::GroupId;
 use squall_kvserver_core::command::{
@@ -17,9 +16,7 @@ use super::driver::Setback;
 use super::plan::Plan;
 use super::spread::spread;
 use crate::node::request::Request;
-
-/// For all runs of an attempt, whose keys are locked meanwhile.
-pub(in crate::node::routing) const SCRIPT_TIME_MAX: Duration = Duration::from_secs(30);
+use crate::node::routing::stages::SCRIPT_TIME_MAX;
 
 const TOO_SLOW: Frame = Frame::error(
     "ERR the script has run for 30 s across partitions, and nothing was written; let it do less at \
