@@ -174,6 +174,9 @@ impl Dispatcher {
             return Err(NO_LEADER);
         }
         self.wait_for_first_split(request.received, ALWAYS)?;
+        if request.opens_session() {
+            self.wait_for_all_children(request);
+        }
         let request = match request.batch.all_calls().any(|call| call.script_digest().is_some()) {
             true => &self.with_sought_scripts(request, ALWAYS)?,
             false => request,
@@ -217,6 +220,19 @@ impl Dispatcher {
             });
         }
         Ok(BatchOutcome::complete(replies))
+    }
+
+    /// A parent that has split still opens a session, which its missing children would never get.
+    fn wait_for_all_children(&self, request: &Request) {
+        loop {
+            let routes = self.table.routes();
+            let has_parent = routes.groups().any(|group| self.table.of(group).has_children());
+            if !has_parent
+                || !self.table.wait_for_routes(routes.version(), request.received, ALWAYS)
+            {
+                return;
+            }
+        }
     }
 
     /// Sends each partition its calls, and returns their replies.
