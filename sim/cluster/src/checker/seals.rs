@@ -66,6 +66,9 @@ impl Checker {
             let (group, machine) = (child.partition().group, child.first_state(options)?);
             let (expected, found) = (heritage(&parent), heritage(&machine));
             ensure!(found == expected, "child {group} starts with {found}, not {expected}");
+            // The reply to a wait that the seal ends creates its session again, if that is gone.
+            let [had, has] = [&parent, &machine].map(|it| it.stored_stats().sessions);
+            ensure!(has >= had, "child {group} starts with {has} of {had} sessions");
             for (key, found) in records(&machine) {
                 let expected = wanted.remove(&key);
                 ensure!(
@@ -114,10 +117,7 @@ impl Checker {
 fn heritage(machine: &KvStateMachine) -> String {
     let (stats, revision) = (machine.stored_stats(), machine.revision());
     let shared = machine.store().encode_shared();
-    format!(
-        "revision {revision}, log time {}, {} sessions, shared state {shared:02x?}",
-        stats.log_time_ms, stats.sessions
-    )
+    format!("revision {revision}, log time {}, shared state {shared:02x?}", stats.log_time_ms)
 }
 
 fn records(machine: &KvStateMachine) -> Records {
