@@ -2,6 +2,8 @@
 
 use std::thread;
 
+use nix::sys::signal::Signal;
+
 use crate::across::{exec, start};
 use crate::blocking::block;
 use crate::harness::{Cluster, Redis, eventually};
@@ -90,6 +92,37 @@ fn clients_that_leave_or_lose_their_permission_take_nothing() {
     cluster.redis(2).send(b"BLPOP a b 0\r\n").unwrap();
     assert!(subscriber.next().ends_with("lpop]"));
     eventually("the element returns", || (redis.run("LRANGE b 0 -1") == "[x y]").then_some(()));
+}
+
+#[test]
+fn moves_and_reads_of_a_client_that_has_left_are_undone() {
+    let cluster = start();
+    let (redis, subscriber) = (&mut cluster.redis(1), &mut cluster.redis(3));
+    redis.run("ACL SETUSER ann on >pw ~* +blmove;RPUSH a x;PEXPIREAT a 4102444800000;RPUSH b x y");
+    redis.run("XADD c 1 f 1;XADD c 2 f 2;XADD d 1 f 1;XGROUP CREATE c g 0;XGROUP CREATE d g 0");
+    subscriber.run("CONFIG SET notify-keyspace-events KA;PSUBSCRIBE __keyspace@0__:*");
+    let mut leave = |greeting: &str, command: &str, event_of_undo: &str| {
+        let mut client = cluster.redis(2);
+        client.run(greeting);
+        // The reply must not arrive before the client has left.
+        cluster.signal(2, Signal::SIGSTOP);
+        client.send(format!("{command}\r\n").as_bytes()).unwrap();
+        drop(client);
+        cluster.signal(2, Signal::SIGCONT);
+        while !subscriber.next().contains(event_of_undo) {}
+    };
+    leave("AUTH ann pw", "BLMOVE a b LEFT RIGHT 0", "lrem");
+    assert_eq!(redis.run("LRANGE a 0 -1;PEXPIRETIME a;LRANGE b 0 -1"), "[x], 4102444800000, [x y]");
+    leave("PING", "XREADGROUP GROUP g ann NOACK BLOCK 0 STREAMS c d > >", "d xgroup-setid");
+    leave(
+        "PING",
+        "CLIENT REPLY SKIP\r\nHELLO 3\r\nXREADGROUP GROUP g ann BLOCK 0 STREAMS c d > >",
+        "d xgroup-setid",
+    );
+    assert_eq!(
+        redis.run("XREADGROUP GROUP g bob STREAMS c d > >"),
+        "[[c [[1-0 [f 1]] [2-0 [f 2]]]] [d [[1-0 [f 1]]]]]"
+    );
 }
 
 #[test]

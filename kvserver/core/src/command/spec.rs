@@ -164,7 +164,7 @@ mod tests {
         (4, (312, 861940160)),
         (5, (28, 56820433)),
         (6, (112, 3661279400)),
-        (7, (15, 20228513)),
+        (7, (16, 1559816938)),
     ];
 
     #[test]
@@ -217,6 +217,7 @@ mod tests {
             Brief,
             Remember,
             Listen,
+            Origin,
         ] {
             assert_eq!(command.spec().name, format!("{command:?}").to_lowercase());
         }

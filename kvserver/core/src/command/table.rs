@@ -1414,6 +1414,7 @@ pub enum Internal {
     Brief,
     Remember,
     Listen,
+    Origin,
 }
 
 impl Internal {
@@ -1453,4 +1454,5 @@ pub(super) static INTERNAL: &[Spec] = table! {
     561 @7 "brief" 4 "server" [FAST] [] read(across::brief) => "" "";
     562 @7 "remember" 2 "server" [] [] write(across::remember) => "" "";
     563 @7 "listen" 3 "server" [FAST] [one(1, GET)] write(across::listen) => "" "";
+    564 @7 "origin" 3 "server" [READONLY FAST] [one(1, GET)] read(put_back::origin) => "" "";
 };

@@ -46,6 +46,11 @@ impl PutBacks {
         self.0.remove(index).map(|known| known.taken_revision)
     }
 
+    /// Returns what [`Self::forget`] would.
+    pub fn first_taken(&self, element: Fingerprint) -> Option<u64> {
+        self.0.iter().find(|known| known.element == element).map(|known| known.taken_revision)
+    }
+
     pub fn forget_old(&mut self, now_ms: u64) {
         let is_old = |known: &PutBack| now_ms.saturating_sub(known.put_back_ms) > REMEMBERED_MS;
         while self.0.front().is_some_and(is_old) {

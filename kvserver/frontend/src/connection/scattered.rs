@@ -106,7 +106,7 @@ impl Connection<'_> {
         let Batch { calls, waiting, .. } = &mut wait.batch;
         let result = self.confirm_access(calls).and_then(|()| match &mut calls[0] {
             read if read.is_query() => self.read_streams(read).map(Some),
-            read if read.spec.group == Group::Stream => self.take(read.clone(), waiting).map(Some),
+            read if read.spec.group == Group::Stream => self.take(read, waiting).map(Some),
             pop => self.pop_first(pop, waiting),
         });
         match result {
@@ -133,21 +133,21 @@ impl Connection<'_> {
         };
         let call =
             if call.pops_first() { call.with_popped_keys(0..first + 1) } else { call.clone() };
-        Ok(match self.take(call, waiting)? {
+        Ok(match self.take(&call, waiting)? {
             Frame::Nil | Frame::NilArray => (first + 1 == sources.len()).then_some(Frame::NilArray),
             reply => Some(reply),
         })
     }
 
-    /// Runs a command without waiting. Its reply has the receipt of a pop.
-    fn take(&mut self, call: Call, waiting: &Waiting) -> Outcome {
-        let transaction = guarded(self.database, iter::empty(), vec![call])?;
+    /// Runs a command without waiting. Its reply has a receipt.
+    fn take(&mut self, call: &Call, waiting: &Waiting) -> Outcome {
+        let transaction = guarded(self.database, iter::empty(), call.scattered_try())?;
         let batch = Arc::new(Batch { waiting: waiting.clone(), ..self.batch(vec![transaction]) });
         let part = Part { batch, kind: BatchKind::Write, route: None };
         let outcome = self.send_to_cluster(&part)?;
         self.note_partition_of(&part);
         Ok(match self.final_reply(outcome) {
-            Frame::Array(mut replies) => replies.pop().unwrap_or(Frame::NilArray),
+            Frame::Array(replies) => call.reply_to_scattered_try(replies),
             reply => reply,
         })
     }

@@ -43,7 +43,7 @@ pub(super) use self::messages::Messages;
 pub(super) use self::placeholders::{Extent, admit_rest};
 pub(super) use self::read_index::serve_read_index;
 pub(super) use self::replica::Replica;
-pub(super) use self::sessions::{Waiting, discard_session, group_of_session};
+pub(super) use self::sessions::{NO_SESSION, Waiting, discard_session, group_of_session};
 pub(super) use self::spans::{RequestSpan, SpanQueue, random_id};
 pub(super) use self::types::{Attempt, ExecuteResult, Executed, Request};
 pub(super) use self::wire::response_to_wire;

@@ -18,7 +18,7 @@ use squall_kvserver_frontend::{ClientSession, PerWorker};
 use squall_raft::group::ProposeError;
 
 /// The `client_id` of a connection that has no session.
-const NO_SESSION: u128 = 0;
+pub(crate) const NO_SESSION: u128 = 0;
 /// Beyond this many reserved sessions, the pool forgets the oldest connection's session.
 const RESERVED_MAX: usize = 4096;
 

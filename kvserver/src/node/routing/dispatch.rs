@@ -17,7 +17,7 @@ use super::part::{Part, Successor};
 use super::routes::{Routes, Target};
 use super::send::Sent;
 use super::table::RoutingTable;
-use crate::node::request::{Executed, NO_LEADER, Request};
+use crate::node::request::{Executed, NO_LEADER, NO_SESSION, Request};
 
 pub(super) type Dispatched = Result<BatchOutcome, ExecuteFailure>;
 
@@ -91,6 +91,12 @@ impl Dispatcher {
     /// Repeats a blocking command, or the write that settles its delivery, at the group that has
     /// its session now. `RoutingTable::send` itself repeats all other writes in doubt.
     pub fn repeat(&self, request: Request) -> Dispatched {
+        // A transaction across partitions leaves its connection without a session.
+        if let Some((NO_SESSION, _)) = request.session {
+            return Err(ExecuteFailure::Refused(
+                "the outcome of its transaction is unknown".into(),
+            ));
+        }
         let part = Part { request, route: Route::UNSPLIT, successor: Successor::OfKeys };
         let batch = &part.request.batch;
         Ok(match self.table.send(&part, &mut Numbering::Earlier, &|| true)? {

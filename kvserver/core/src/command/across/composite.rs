@@ -10,11 +10,13 @@ use core::slice;
 use squall_api::features::LEVEL;
 
 use super::transport::{self, Copies};
+use crate::command::data_types::list::{ends_of_move, push_event};
 use crate::command::data_types::stream::ReadOptions;
 use crate::command::keyspace::sort;
 use crate::command::prelude::*;
-use crate::command::{Call, Reach, flag};
+use crate::command::{Call, Internal, Reach, flag};
 use crate::store::Settings;
+use crate::store::types::End;
 
 /// A call of one key, with its database.
 pub type Located = (u8, Call);
@@ -46,6 +48,8 @@ pub enum Composite {
     },
     SetAll,
     ReadStreams,
+    Unmove,
+    Unread,
     OnCopies,
 }
 
@@ -77,6 +81,8 @@ impl Composite {
             "zmpop" | "bzmpop" | "bzpopmin" | "bzpopmax" => Self::PopFirst { length: "zcard" },
             "msetnx" | "msetex" => Self::SetAll,
             "xread" | "xreadgroup" => Self::ReadStreams,
+            "unmove" => Self::Unmove,
+            "unread" => Self::Unread,
             _ if transport::runs_on_copies(call) => Self::OnCopies,
             _ => return None,
         })
@@ -104,6 +110,8 @@ impl Composite {
             Self::PopFirst { length } => replacing.pop_first(length),
             Self::SetAll => replacing.set_all(),
             Self::ReadStreams => replacing.read_streams(),
+            Self::Unmove => replacing.unmove(),
+            Self::Unread => Ok(replacing.unread()),
             Self::OnCopies => replacing.run_on_copies(setup),
         }
     }
@@ -192,17 +200,13 @@ impl<Error: From<Frame>> Replacing<'_, '_, Error> {
 
     fn move_element(&mut self) -> Result<Replacement, Error> {
         let args = &self.call.args;
-        let (pops_left, pushes_left) = match &args[3..] {
-            [from, to, ..] => (is(from, "LEFT"), is(to, "LEFT")),
-            _ => (false, true),
-        };
-        let (index, pop) = if pops_left { ("0", "lpop") } else { ("-1", "rpop") };
+        let (pop_end, push_end, _) = ends_of_move(args)?;
+        let (index, pop) = if pop_end == End::Left { ("0", "lpop") } else { ("-1", "rpop") };
         let peek = Call::of("lindex", &[args[1].clone(), index.into()]);
         let found = self.read([peek, Call::of("llen", &args[2..3])])?;
         Ok(match (&found[0], &found[1]) {
             (Frame::Bulk(element), Frame::Integer(_)) => {
-                let push = if pushes_left { "lpush" } else { "rpush" };
-                let push = Call::of(push, &[args[2].clone(), element.clone()]);
+                let push = Call::of(push_event(push_end), &[args[2].clone(), element.clone()]);
                 self.by([push, Call::of(pop, &args[1..2])], Reply::Known(element.into()))
             }
             (Frame::Bulk(_), reply) | (reply, _) => Replacement::none(reply.clone()),
@@ -268,6 +272,26 @@ impl<Error: From<Frame>> Replacing<'_, '_, Error> {
         }
         let calls = wanted.map(|at| self.with_args(&[head, &keys[at..=at], &ids[at..=at]]));
         Ok(self.by(calls, Reply::Streams))
+    }
+
+    fn unmove(&mut self) -> Result<Replacement, Error> {
+        let [_name, source @ .., destination, end, element] = &self.call.args[..] else {
+            return Ok(Replacement::none(SYNTAX_ERROR));
+        };
+        let nearest = Bytes::from(if is(end, "LEFT") { "1" } else { "-1" });
+        let search = [destination.clone(), element.clone(), "RANK".into(), nearest.clone()];
+        let found = self.read([Call::of("llen", &source[..1]), Call::of("lpos", &search)])?;
+        if let Some(refusal) = found.iter().find(|it| !matches!(it, Frame::Integer(_))) {
+            return Ok(Replacement::none(refusal.clone()));
+        }
+        let unpop = Call::internal(Internal::Unpop, source.iter().chain([element]).cloned());
+        let remove = Call::of("lrem", &[destination.clone(), nearest, element.clone()]);
+        Ok(self.by([unpop, remove], Reply::First))
+    }
+
+    fn unread(&self) -> Replacement {
+        let (reader, ranges) = self.call.args.split_at(4);
+        self.by(ranges.chunks(3).map(|range| self.with_args(&[reader, range])), Reply::First)
     }
 
     fn run_on_copies(&mut self, setup: &Setup) -> Result<Replacement, Error> {

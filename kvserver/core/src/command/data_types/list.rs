@@ -80,10 +80,7 @@ pub fn pop(args: &[Bytes], end: End) -> Parsed<impl Update> {
 pub fn lmove(args: &[Bytes]) -> Parsed<impl Update> {
     let source = &args[1];
     let destination = &args[2];
-    let (pop_end, push_end, rest) = match &args[3..] {
-        [from, to, rest @ ..] => (List::parse_end(from)?, List::parse_end(to)?, rest),
-        rest => (End::Right, End::Left, rest),
-    };
+    let (pop_end, push_end, rest) = ends_of_move(args)?;
     let timeout_ms = rest.first().map(|timeout| collection::timeout(timeout)).transpose()?;
     Ok(move |db: &mut Writer| {
         let Some(element) = peek(&*db.read().get(source)?, pop_end) else {
@@ -101,6 +98,14 @@ pub fn lmove(args: &[Bytes]) -> Parsed<impl Update> {
         }
         db.receipt = place.map(|place| place.receipt_of_move(destination, push_end));
         Ok(element.into())
+    })
+}
+
+/// Returns where a move pops, where it pushes, and its further arguments.
+pub(crate) fn ends_of_move(args: &[Bytes]) -> Parsed<(End, End, &[Bytes])> {
+    Ok(match &args[3..] {
+        [from, to, rest @ ..] => (List::parse_end(from)?, List::parse_end(to)?, rest),
+        rest => (End::Right, End::Left, rest),
     })
 }
 

@@ -11,9 +11,11 @@
 //! None of these commands is refused for memory or disk space: each restores what was there.
 
 mod pops;
+mod scattered;
 mod streams;
 
 pub(super) use pops::{PopSource, unmove, unpop, unzpop};
+pub(super) use scattered::origin;
 pub(super) use streams::{add_read_to_receipt, unread};
 
 use super::prelude::*;
@@ -47,7 +49,7 @@ impl Settlement {
 }
 
 impl Call {
-    /// Whether it undoes a move or a read, whose keys must still share a partition.
+    /// Whether it undoes a move or a read, whose keys may have several slots.
     pub fn puts_back_several(&self) -> bool {
         self.is_internal(Internal::Unmove) || self.is_internal(Internal::Unread)
     }

@@ -15,14 +15,20 @@ fn fingerprint(database: usize, key: &[u8], element: &[u8]) -> Fingerprint {
     crc32c::crc32c_append(crc32c::crc32c_append(database as u32, key), element)
 }
 
+pub(super) fn next_element(db: Reader, key: &[u8], end: End) -> Option<Fingerprint> {
+    let list = db.find::<List>(key).ok()??;
+    let element = list.get(end.ranks(1, list.len()).start)?;
+    Some(fingerprint(db.store.selected_index(), key, element))
+}
+
 /// Where a pop takes its elements.
 pub(crate) struct PopSource {
-    key: Bytes,
-    end: End,
+    pub(super) key: Bytes,
+    pub(super) end: End,
     /// Orders the pops of one list: the store's revision when the elements were first taken.
-    taken: u64,
+    pub(super) taken: u64,
     /// The key's, which ends with its last element. In log time.
-    expiry_ms: Option<u64>,
+    pub(super) expiry_ms: Option<u64>,
 }
 
 impl PopSource {
@@ -43,9 +49,7 @@ impl PopSource {
         if db.store.put_backs.is_empty() {
             return None;
         }
-        let list = db.read().find::<List>(key).ok()??;
-        let element = list.get(end.ranks(1, list.len()).start)?;
-        let element = fingerprint(db.store.selected_index(), key, element);
+        let element = next_element(db.read(), key, end)?;
         db.store.put_backs.forget(element)
     }
 

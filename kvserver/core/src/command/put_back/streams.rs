@@ -18,14 +18,18 @@ pub(crate) fn add_read_to_receipt(
     after: Id,
     last: Id,
 ) {
-    if !issues_receipts(db) {
-        return;
+    if issues_receipts(db) {
+        add_range(db.receipt.get_or_insert_with(|| empty_receipt(read)), key, after, last);
     }
-    let receipt = db.receipt.get_or_insert_with(|| {
-        let names = [read.group, read.consumer].map(Bytes::copy_from_slice).into_iter();
-        let option = if read.is_unacknowledged { "NOACK" } else { "" };
-        Call::internal(Internal::Unread, names.chain([option.into()]))
-    });
+}
+
+pub(super) fn empty_receipt(read: &ReadOptions) -> Call {
+    let names = [read.group, read.consumer].map(Bytes::copy_from_slice).into_iter();
+    let option = if read.is_unacknowledged { "NOACK" } else { "" };
+    Call::internal(Internal::Unread, names.chain([option.into()]))
+}
+
+pub(super) fn add_range(receipt: &mut Call, key: &[u8], after: Id, last: Id) {
     receipt.args.push(Bytes::copy_from_slice(key));
     receipt.args.extend([after, last].map(|id| Bytes::from(id.to_string())));
 }

@@ -62,9 +62,6 @@ pub(super) fn spread(routes: &Routes, (database, call): (u8, &Call)) -> Option<S
         _ => match routes.target_of_call(call, database) {
             Target::One(group) => Some(Spread::One(group)),
             Target::Each(databases, merge) => Some(Spread::Each(databases, merge)),
-            Target::Refused(footprint) if call.puts_back_several() => {
-                routes.group_with_all(&footprint).map(Spread::One)
-            }
             Target::Refused(footprint) => {
                 let replaced = Spread::Replaced(Composite::of(call)?);
                 Some(routes.group_with_all(&footprint).map_or(replaced, Spread::One))
