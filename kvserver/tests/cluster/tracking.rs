@@ -2,7 +2,7 @@
 
 use nix::sys::signal::Signal;
 
-use crate::harness::{Cluster, Redis};
+use crate::harness::{Cluster, Redis, eventually};
 
 const EVERYTHING: &str = "[message __redis__:invalidate nil]";
 
@@ -47,6 +47,18 @@ fn node_without_a_quorum_invalidates_everything() {
     reader.run("GET key");
     [1, 2].into_iter().for_each(|node| cluster.signal(node, Signal::SIGSTOP));
     assert_eq!(receiver.next(), EVERYTHING);
+}
+
+#[test]
+fn flush_of_a_divided_database_sends_one_message() {
+    let cluster = Cluster::single_node(&["partitions=4"]);
+    let (mut reader, mut receiver) = track(&cluster, 1, "");
+    // A slow node also invalidates everything.
+    eventually("three flushes send three messages", || {
+        reader.run("MGET a b;FLUSHDB;FLUSHDB;GET c;FLUSHALL;GET d;SET d 1");
+        let messages = std::iter::repeat_with(|| receiver.next());
+        (messages.take_while(|message| message == EVERYTHING).count() == 3).then_some(())
+    });
 }
 
 #[test]

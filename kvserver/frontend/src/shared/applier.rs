@@ -64,7 +64,13 @@ impl ApplyObserver {
         if self.shared.tracking.is_used() && self.serves() && !is_untracked {
             let reader = caller.and_then(|caller| self.local_client_id(caller));
             let writer = reader.filter(|_| is_only_writer);
-            self.shared.tracking.replay(KeyStep::all_of(store), store.users(), reader, writer);
+            self.shared.tracking.replay(
+                self.group,
+                KeyStep::all_of(store),
+                store.users(),
+                reader,
+                writer,
+            );
         }
         if let Some(backlog) = self.recording_backlog() {
             backlog.record_keys(caller, is_only_writer, KeyStep::all_of(store));

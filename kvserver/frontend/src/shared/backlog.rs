@@ -397,10 +397,10 @@ impl SharedState {
     }
 
     /// Tracks and invalidates what another node's replica has read and changed.
-    pub fn replay_keys(&self, request: KeyRequest) {
+    pub fn replay_keys(&self, group: GroupId, request: KeyRequest) {
         let KeyRequest { client, is_only_writer, steps } = request;
         let writer = client.filter(|_| is_only_writer);
-        self.tracking.replay(steps.into_iter(), &self.access.users(), client, writer);
+        self.tracking.replay(group, steps.into_iter(), &self.access.users(), client, writer);
     }
 }
 

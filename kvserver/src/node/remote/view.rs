@@ -408,7 +408,7 @@ impl Remote {
         };
         let end = page.first + page.requests.len() as u64;
         for request in page.requests.into_iter().skip((next - page.first) as usize) {
-            front_state.replay_keys(request);
+            front_state.replay_keys(self.partition.group, request);
         }
         cursor.keys = Keys::At(KeyCursor { term, position: next.max(end) });
     }

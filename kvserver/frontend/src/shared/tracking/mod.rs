@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use squall_api::partitions::DATABASES;
+use squall_api::partitions::{DATABASES, GroupId};
 use squall_hook::spawn_named;
 use squall_kvserver_core::command::{Batch, Call, Merge};
 use squall_kvserver_core::host::paced;
@@ -110,6 +110,7 @@ impl Tracking {
     /// that client if it has made all the changes.
     pub(super) fn replay(
         &self,
+        group: GroupId,
         steps: impl Iterator<Item = KeyStep>,
         users: &Users,
         reader: Option<u64>,
@@ -137,7 +138,10 @@ impl Tracking {
             }
         }
         if has_changed_all {
-            table.invalidate_all();
+            table.report_flush(group);
+            if let Some(reader) = reader.filter(|_| table.item_count() > 0) {
+                table.forget_flush(reader);
+            }
         } else if !changed.is_empty() {
             table.broadcast(&changed, users);
         }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use squall_api::partitions::GroupId;
 use squall_kvserver_core::host::paced;
 use squall_kvserver_core::store::users::Users;
 use squall_resp::{Frame, array};
@@ -38,6 +39,8 @@ pub struct Table {
     pub trackers: BTreeMap<u64, Tracker>,
     /// Invariant: the ids of the trackers in broadcast mode.
     broadcasting: BTreeSet<u64>,
+    /// The trackers that have read nothing since a flush, with the groups that have reported it.
+    flushed: BTreeMap<u64, BTreeSet<GroupId>>,
     items: BTreeSet<Item>,
     /// Invariant: the number of different keys in `items`.
     key_count: usize,
@@ -108,6 +111,7 @@ impl Table {
 
     pub fn remove_tracker(&mut self, id: u64) {
         self.broadcasting.remove(&id);
+        self.flushed.remove(&id);
         let was_tracking = self.trackers.remove(&id).is_some();
         if was_tracking && self.trackers.is_empty() {
             self.forget_keys();
@@ -130,6 +134,7 @@ impl Table {
     }
 
     pub(super) fn remember(&mut self, key: &[u8], reader: u64) {
+        self.flushed.remove(&reader);
         let key = Bytes::copy_from_slice(key);
         let key_bytes = key.len();
         if self.first_of(&key).is_none() {
@@ -201,6 +206,23 @@ impl Table {
         for tracker in paced(self.trackers.values()) {
             tracker.invalidate(Frame::Nil);
         }
+    }
+
+    /// Makes all clients drop their caches after a flush. Each partition reports the same flush,
+    /// and a cache that is still empty needs no further message. In broadcast mode that is unknown.
+    pub(super) fn report_flush(&mut self, group: GroupId) {
+        for (id, tracker) in paced(&self.trackers) {
+            let is_known = self.flushed.get_mut(id).is_some_and(|groups| groups.insert(group));
+            if !is_known || tracker.is_broadcasting() {
+                tracker.invalidate(Frame::Nil);
+                self.flushed.insert(*id, BTreeSet::from([group]));
+            }
+        }
+    }
+
+    /// Notes a read that follows the flush in its request, and so may be cached after its message.
+    pub(super) fn forget_flush(&mut self, reader: u64) {
+        self.flushed.remove(&reader);
     }
 
     /// Forgets all reads, without a message.
