@@ -37,8 +37,11 @@ fn blocking_script(connection: &Connection, call: &Call) -> Option<Arc<LongScrip
     };
     let partition_of = |database, call: &Call| front.cluster.routing.group_of(database, call);
     let needed = partition_of(database, call).filter(|_| call.keys().next().is_some());
+    // A refusal has dropped its commands, and may have been for this script.
+    let is_aborted = call.spec.is(Local::Exec)
+        && connection.transaction.queue.as_ref().is_some_and(|queue| queue.has_errors);
     let is_in_the_way = |script: &LongScript| match partition_of(script.database, &script.call) {
-        _ if !front.cluster.routing.is_split() => true,
+        _ if is_aborted || !front.cluster.routing.is_split() => true,
         Some(group) => needed == Some(group),
         // It declares no keys, so it may use any partition of its database.
         None => needed.is_some() && script.database == database,
