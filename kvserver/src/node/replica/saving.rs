@@ -63,3 +63,44 @@ impl SnapshotView for Saving {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use parking_lot::Mutex;
+    use squall_api::partitions::GroupId;
+
+    use super::*;
+
+    struct Empty;
+
+    impl SnapshotView for Empty {
+        fn write_to(self: Box<Self>, _: &mut dyn Write) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    /// Returns whether the snapshot has ended well.
+    fn save(site: SiteProbe) -> bool {
+        let needs = vec![Position { group: GroupId::ROOT, term: 1, index: 1 }];
+        let (gauges, taken_at) = (Arc::<Gauges>::default(), Instant::now());
+        let saving =
+            Saving { view: Box::new(Empty), needs, taken_at, site, gauges: gauges.clone() };
+        let is_saved = Box::new(saving).write_to(&mut io::sink()).is_ok();
+        assert_eq!(gauges.saved_needs.lock().len(), usize::from(is_saved));
+        is_saved
+    }
+
+    #[test]
+    fn snapshot_ends_once_the_site_is_complete() {
+        use SiteProgress::{Complete, CutOff, Lagging};
+        let answers = Arc::new(Mutex::new([Lagging, CutOff, Complete].into_iter()));
+        let site = answers.clone();
+        assert!(save(Arc::new(move |_| site.lock().next().unwrap())));
+        assert_eq!(answers.lock().next(), None);
+    }
+
+    #[test]
+    fn snapshot_fails_without_the_active_site() {
+        assert!(!save(Arc::new(|_| SiteProgress::CutOff)));
+    }
+}

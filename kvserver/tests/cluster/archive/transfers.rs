@@ -69,43 +69,45 @@ fn assert_whole(backup: &Path) {
 
 #[test]
 fn transfers_keep_their_sum_in_reads_backups_and_restores() {
-    check_moments(2);
+    check_moments(2, 3, 4);
 }
 
 #[test]
 #[ignore = "long: `make test-long`"]
 fn transfers_keep_their_sum_in_twenty_restores_around_a_split() {
-    check_moments(20);
+    check_moments(20, 5, 8);
 }
 
-fn check_moments(count: u64) {
+fn check_moments(count: u64, nodes: usize, partitions: u32) {
     let archive = Archive::encrypted();
-    let (mut cluster, _archiver) = start(&archive, 3, &["partitions=4"]);
+    let (mut cluster, _archiver) = start(&archive, nodes, &[&format!("partitions={partitions}")]);
     let backup = beside(&cluster, "backup");
     let moments_ms = with_transfers(&cluster, |await_more| {
         Vec::from_iter((0..count).map(|round| {
             await_more();
             let moment_ms = UNIX_EPOCH.elapsed().unwrap().as_millis();
-            assert_balanced(&mut cluster.redis(1 + round % 3));
+            assert_balanced(&mut cluster.redis(1 + round % nodes as u64));
             if round % 8 == 0 {
                 save(&cluster, &backup);
                 assert_whole(&backup);
             } else if round == 12 {
-                cluster.split("0", "8");
+                cluster.split("0", &(2 * partitions).to_string());
             }
             moment_ms
         }))
     });
     archive.wait_for_present();
+    renew(&mut cluster, nodes);
     for moment_ms in moments_ms {
         let at = squall_archive::Utc(moment_ms as u64).to_string();
         archive.json(&["restore", "--out", text(&backup), "--at", &at]);
         assert_whole(&backup);
+        restore(&cluster, &backup, &[]);
+        cluster.start_all();
+        assert_balanced(&mut cluster.redis(1));
+        cluster.kill_all();
+        fs::remove_dir_all(cluster.data_dir()).unwrap();
     }
-    renew(&mut cluster, 3);
-    restore(&cluster, &backup, &[]);
-    cluster.start_all();
-    assert_balanced(&mut cluster.redis(1));
 }
 
 #[test]
