@@ -183,7 +183,9 @@ fn rust_client_uses_all_partitions_also_across_a_split() {
     cluster.split("0", "4");
     assert_eq!(run(increments), counts(2));
     assert_eq!(run("DBSIZE;STRLEN none;DBSIZE;DBSIZE").matches("Integer(4)").count(), 3);
-    assert!(run("MSET a 1 b 1;GET a").contains("CROSSSLOT"));
+    assert!(run("MSET a 6 b 6;INCR a;RENAME a c;INCR c").ends_with("Integer(8)]"));
+    assert_eq!(run("EVAL return(redis.call('incr','c')) 2 a b"), "[Integer(9)]");
+    assert!(run("SWAPDB 0 1;GET a").contains("CROSSSLOT"));
     client.put("a", "x").unwrap();
     assert_eq!(client.get("a").unwrap(), Some("x".into()));
     assert!(client.next_id().unwrap() < client.next_id().unwrap());
@@ -214,6 +216,12 @@ fn batch_that_is_repeated_after_a_split_gets_its_first_replies() {
         cluster.split("0", into);
         assert_eq!(run(seq, batch), expected, "into {into}");
     }
+    // A transaction across partitions has no reply in the sessions, but runs once, too.
+    let transaction = "INCR a;COPY a b REPLACE";
+    assert_eq!(run(4, transaction), [3, 1i64].map(Into::into));
+    cluster.split("0", "8");
+    assert_eq!(format!("{:?}", run(4, transaction)).matches("UNCERTAIN").count(), 2);
+    assert_eq!(cluster.redis(1).run("MGET a b"), "[3 3]");
     client.close();
 }
 

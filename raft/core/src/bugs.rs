@@ -287,6 +287,10 @@ bugs! {
     SealIgnoresLocks = "seal-ignores-locks",
     /// No leader settles the locks of a node that has failed.
     LockNeverSettled = "lock-never-settled",
+    /// After a conflict, transactions wait for their locks in any order.
+    LocksOutOfOrder = "locks-out-of-order",
+    /// A `KvClient`'s transaction runs again when the client repeats it.
+    ReservationIgnored = "reservation-ignored",
     /// A restore may have a Commit without the Locks of the other partitions.
     CommitNeedsNothing = "commit-needs-nothing",
     /// A restore may have a Finish without its Commit.

@@ -85,7 +85,7 @@ enum ClientOp {
 /// Prefix of key pairs (suffixes `a` and `b`). Transactions write both, so they are always equal.
 const TWINS: &str = "twins-";
 /// The hash tag of the keys that watchers follow in a run with splits: revisions belong to one
-/// partition. Twins without it get `CROSSSLOT` once their database is divided, and nothing runs.
+/// partition. Twins without it cross partitions, or get `CROSSSLOT` below feature level 7.
 const TAG: &str = "{watched}";
 
 fn is_twins(key: &str) -> bool {
@@ -405,6 +405,11 @@ fn by_kv_client(kv_client: &KvClient, key: &str, op: &ClientOp) -> OpResult {
             both(get(&values[0]), get(&values[1]))
         }
         (ClientOp::Get, [reply]) => get(reply),
+        (_, [Reply::Error(text)]) if key.starts_with(TWINS) => match text.split(' ').next() {
+            Some("CLUSTERDOWN" | "TRYAGAIN" | "DISKFULL") => Refused,
+            Some("UNCERTAIN") => Unknown,
+            _ => Invalid(text.to_string()),
+        },
         (ClientOp::Set(token), [Reply::Status(_)]) => Done(Operation::Set(*token)),
         (ClientOp::SetIfAbsent(token), [reply @ (Reply::Status(_) | Reply::Nil)]) => {
             Done(Operation::SetIfAbsent(*token, Some(*reply != Reply::Nil)))

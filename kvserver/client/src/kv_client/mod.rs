@@ -166,8 +166,8 @@ impl KvClient {
     ///
     /// In a divided store, the commands of each partition run together, and partitions in any
     /// order. [`KvClientError::Uncertain`] may then mean that only some partitions have run theirs.
-    /// A command whose keys have different slots gets the error reply `CROSSSLOT`, except for
-    /// those such as `MGET` in a batch that only reads. That batch then has one moment.
+    /// If a command has keys of several slots, the batch is one transaction. When that fails, each
+    /// command gets the error reply, which is `UNCERTAIN` if it may have run.
     pub fn execute(
         &self,
         commands: Vec<Vec<Bytes>>,

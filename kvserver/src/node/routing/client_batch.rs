@@ -14,6 +14,7 @@ use squall_kvserver_core::state_machine::BatchOutcome;
 use squall_kvserver_frontend::{BackendError, ClientSession, IsWanted, Route};
 use squall_resp::Frame;
 
+use super::client_transaction::{RESERVED, Reservation};
 use super::dispatch::{Dispatched, Dispatcher};
 use super::fan_out::Scatter;
 use super::merge::merge_replies;
@@ -21,7 +22,6 @@ use super::numbering::Numbering;
 use super::part::Part;
 use super::routes::{Routes, Target};
 use super::send::{SendResult, Sent};
-use super::table::RoutingTable;
 use crate::node::request::{Extent, NO_LEADER, Request, admit_rest, lost_bundle};
 
 /// The client repeats a request itself, and does not tell when it leaves.
@@ -41,6 +41,12 @@ impl<'a> Steps<'a> {
             (call, database)
         };
         Self(batch.calls.iter().map(step).collect())
+    }
+
+    /// Returns the target of the call that reaches furthest.
+    fn widest(&self, routes: &Routes) -> Option<Target> {
+        let targets = self.0.iter().map(|(call, index)| routes.target_of_call(call, *index));
+        targets.max_by_key(|it| (matches!(it, Target::Refused(_)), matches!(it, Target::Each(..))))
     }
 
     /// Whether `partition` has the reply to any call.
@@ -65,6 +71,12 @@ impl<'a> Steps<'a> {
         Batch { calls, has_sought_scripts: true, ..Batch::default() }
     }
 
+    fn batch_reserving(&self, reservation: &Reservation) -> Batch {
+        let mut calls = vec![Call::placeholder(); self.0.len()];
+        calls.push(reservation.call());
+        Batch { calls, has_sought_scripts: true, ..Batch::default() }
+    }
+
     /// Picks the replies that are a partition's own.
     fn own_replies(
         &self,
@@ -86,29 +98,58 @@ impl<'a> Steps<'a> {
 
 /// A client's batch on its way to the partitions.
 struct ClientBatch<'a> {
-    table: &'a RoutingTable,
+    dispatcher: &'a Dispatcher,
     request: &'a Request,
     steps: &'a Steps<'a>,
     extent: Extent,
+    /// The partitions get it instead of the calls, if those are a transaction.
+    reservation: Reservation,
+}
+
+impl ClientBatch<'_> {
+    /// A split can make it one while it is on its way.
+    fn is_transaction(&self, routes: &Routes) -> bool {
+        self.steps
+            .widest(routes)
+            .is_some_and(|it| self.dispatcher.needs_reservation(self.request, it))
+    }
+
+    /// Sends each partition its calls, and returns their replies.
+    fn run(&self) -> Result<Vec<Replies>, ExecuteFailure> {
+        let Self { dispatcher: Dispatcher { table, .. }, request, steps, .. } = *self;
+        let own = |(route, outcome): (Route, _)| {
+            steps.own_replies(outcome, table.routes_of(route), &table.of(route.group).partition)
+        };
+        table
+            .scatter(self, None, ALWAYS)
+            .into_outcomes(request.kind)?
+            .into_iter()
+            .map(own)
+            .collect()
+    }
 }
 
 impl Scatter for ClientBatch<'_> {
     fn request_for(&self, routes: &Routes, partition: &Partition) -> Option<Request> {
         // When a lost partition returns, it refuses the session, and the client opens another.
         let is_skipped = self.request.opens_session()
-            && self.table.of(partition.group).leader_loss().is_some()
-            && self.table.nearest().has_leader();
+            && self.dispatcher.table.of(partition.group).leader_loss().is_some()
+            && self.dispatcher.table.nearest().has_leader();
+        let batch = || match self.is_transaction(routes) {
+            true => self.steps.batch_reserving(&self.reservation),
+            false => self.steps.batch_for(routes, partition),
+        };
         (self.steps.concern(routes, partition) && !is_skipped)
-            .then(|| self.request.with_batch(self.steps.batch_for(routes, partition)))
+            .then(|| self.request.with_batch(batch()))
     }
 
     /// A lack of memory or disk space fails only the calls that need it.
     fn finish(&self, part: &Part, sent: SendResult) -> SendResult {
         let send = |rest: &Request| {
             let rest = Part { request: rest.clone(), ..*part };
-            self.table.send(&rest, &mut Numbering::AsGiven, ALWAYS)
+            self.dispatcher.table.send(&rest, &mut Numbering::AsGiven, ALWAYS)
         };
-        let level = self.table.node.level();
+        let level = self.dispatcher.table.node.level();
         let (mut sent, refusal) = admit_rest(&part.request, sent, self.extent, level, send)?;
         if let Sent::Done(executed) = &mut sent {
             refusal.explain(&mut executed.outcome, &part.request.batch);
@@ -121,7 +162,7 @@ impl Scatter for ClientBatch<'_> {
 struct Replies {
     /// One reply for each call; `None` where the call is another partition's.
     by_call: Vec<Option<Frame>>,
-    /// The reply to the [`signature`], which a batch has if it merges replies.
+    /// The reply to the [`signature`], which a batch has if it merges replies, or to a reservation.
     author: Option<Frame>,
 }
 
@@ -144,15 +185,21 @@ fn role(routes: &Routes, partition: &Partition, (call, database): (&Call, u8)) -
     let has_any = |databases: DatabaseSet| {
         databases.iter().any(|index| partition.scope.databases().includes(DatabaseSet::of(index)))
     };
+    // The call needs that partition anyway.
+    let keeper = |footprint: &Footprint| {
+        let first_key = call.inner.iter().chain([call]).flat_map(Call::keys).next();
+        match footprint.databases.first().zip(first_key) {
+            Some((database, key)) => routes.group_of_key(database, key),
+            None => routes.home(footprint, database).group,
+        }
+    };
     match routes.target_of_call(call, database) {
         _ if call.spec.action.reach == Reach::Select => Role::Runs,
         // Each group compares its own replicas.
         _ if call.spec.action.reach == Reach::Group => Role::Runs,
         Target::One(group) if group == partition.group => Role::Runs,
         Target::Each(databases, _) if has_any(databases) => Role::Runs,
-        Target::Refused(footprint) if routes.home(&footprint, database) == partition => {
-            Role::MayHaveReply
-        }
+        Target::Refused(footprint) if keeper(&footprint) == partition.group => Role::MayHaveReply,
         _ => Role::None,
     }
 }
@@ -183,10 +230,9 @@ impl Dispatcher {
         };
         let steps = Steps::of(&request.batch);
         let routes = self.table.routes();
-        let targets = steps.0.iter().map(|(call, index)| routes.target_of_call(call, *index));
-        let widest = targets
-            .max_by_key(|it| (matches!(it, Target::Refused(_)), matches!(it, Target::Each(..))));
-        if request.is_read() && widest.is_some_and(|target| self.must_cross(target, request)) {
+        if request.is_read()
+            && steps.widest(routes).is_some_and(|target| self.must_cross(target, request))
+        {
             let mut replies = self.execute_across(request, connection, ALWAYS)?.replies;
             // A refusal concerns each call.
             replies.resize(steps.0.len(), replies.first().cloned().unwrap_or(Frame::Nil));
@@ -204,7 +250,18 @@ impl Dispatcher {
         let leading = steps.0.iter().take_while(|(call, _)| is_shared(call));
         let mut replies =
             Vec::from_iter(leading.map(|(call, _)| self.change_shared(connection, call)));
-        let mut parts = self.run_steps(request, &steps, extent)?;
+        let reservation = Reservation::new(&self.table);
+        let batch = ClientBatch { dispatcher: self, request, steps: &steps, extent, reservation };
+        let mut parts = batch.run()?;
+        let mut authors = parts.iter().map(|part| part.author.as_ref().unwrap_or(&Frame::Nil));
+        if !parts.is_empty() && authors.clone().all(|it| batch.reservation.is_echoed_by(it)) {
+            return Ok(BatchOutcome::complete(self.run_client_transaction(request, connection)));
+        }
+        // An error stands for replies that a session has dropped.
+        let is_dropped = |it: &Frame| it.is_error() && batch.is_transaction(self.table.routes());
+        if authors.any(|it| Reservation::is_any(it) || is_dropped(it)) {
+            return Ok(BatchOutcome::complete(vec![RESERVED; steps.0.len()]));
+        }
         self.check_root(&request.batch, ALWAYS)?;
 
         for (at, (call, database)) in steps.0.iter().enumerate().skip(replies.len()) {
@@ -233,21 +290,6 @@ impl Dispatcher {
                 return;
             }
         }
-    }
-
-    /// Sends each partition its calls, and returns their replies.
-    fn run_steps(
-        &self,
-        request: &Request,
-        steps: &Steps,
-        extent: Extent,
-    ) -> Result<Vec<Replies>, ExecuteFailure> {
-        let table = &*self.table;
-        let gathered = table.scatter(&ClientBatch { table, request, steps, extent }, None, ALWAYS);
-        let own = |(route, outcome): (Route, _)| {
-            steps.own_replies(outcome, table.routes_of(route), &table.of(route.group).partition)
-        };
-        gathered.into_outcomes(request.kind)?.into_iter().map(own).collect()
     }
 
     /// Fails if a partition has forgotten the session, before any other runs its part of a write.

@@ -15,7 +15,7 @@
 //! | `across/`, `ledger.rs` | Runs a request atomically in several partitions; what those share. |
 //! | `stages.rs`, `strays.rs` | Runs the Lua of such a request; which scripts have become one. |
 //! | `all_keys.rs`, `merge.rs` | Makes those of a call for all keys; makes one reply of theirs. |
-//! | `client_batch.rs` | Makes those of a `KvClient`'s batch, which has its own session. |
+//! | `client_batch.rs`, `client_transaction.rs` | Makes those of a `KvClient`'s batch, which has its own session. |
 //! | `anywhere.rs` | Makes those of a read that any partition can serve. |
 //! | `fan_out.rs` | Sends several parts in parallel. |
 //! | `send.rs`, `retry.rs` | Sends one part; decides whether and where to send it again. |
@@ -31,6 +31,7 @@ mod all_keys;
 mod anywhere;
 mod changes;
 mod client_batch;
+mod client_transaction;
 mod dispatch;
 mod fan_out;
 mod ledger;

@@ -183,7 +183,7 @@ impl ExecuteService {
     /// Executes the request of a `KvClient`, or of a node that knows nothing of partitions.
     fn execute_by_names(&self, peer: &PeerIdentity, request: &Request) -> ExecuteResult {
         let connection = &mut ClientSession::new(0, peer.addr);
-        let may_cross = &|| request.is_read() && self.dispatcher.table.may_cross();
+        let may_cross = &|| self.dispatcher.table.may_cross();
         self.node.front_state.crossings.count_each(&request.batch.calls, 0, may_cross);
         // Until the first split, the client finds the leader by itself, which spares it a hop.
         if !self.dispatcher.routes_clients() {

@@ -13,7 +13,8 @@ const ROUNDS: u32 = 8;
 pub(super) fn run(client: &mut Client) -> Verdict {
     pieces_repeat_their_drafts(client)?;
     unused_turn_passes_on(client)?;
-    revoked_user_writes_nothing(client)
+    contenders_do_not_deadlock(client)?;
+    scripts_follow_permissions(client)
 }
 
 /// Sends a command on a new connection, without waiting for its reply.
@@ -67,18 +68,38 @@ fn unused_turn_passes_on(client: &mut Client) -> Verdict {
     Ok(())
 }
 
-fn revoked_user_writes_nothing(client: &mut Client) -> Verdict {
-    const SCRIPT: &str = "redis.pcall('set', '{c}guarded', ARGV[1])";
+/// Only the end of a lease would break a deadlock. A late election or move delays single rounds.
+fn contenders_do_not_deadlock(client: &mut Client) -> Verdict {
+    const LEASE: Duration = Duration::from_millis(500);
+    const CONTENDERS: u32 = 4;
+    let time_of = |clients: u32| {
+        let started = client.cluster.world.now();
+        let start = |_| start(client, "MSET {a}hot 1 {b}hot 1 {c}hot 1 {d}hot 1");
+        for mut contender in Vec::from_iter((0..clients).filter_map(start)) {
+            _ = contender.open().and_then(|connection| connection.recv_response());
+        }
+        client.cluster.world.now() - started
+    };
+    let has_stalled = |_: &u32| LEASE.max(4 * CONTENDERS * time_of(1)) < time_of(CONTENDERS);
+    let stalls = (0..ROUNDS).filter(has_stalled).count() as u32;
+    require!(2 * stalls <= ROUNDS, "without faults, transactions wait until their leases end");
+    Ok(())
+}
+
+fn scripts_follow_permissions(client: &mut Client) -> Verdict {
+    const SCRIPT: &str = "return redis.pcall('set', '{c}guarded', 1).err or 'written'";
     let mut user = client.twin();
-    for (keys, value) in [("~*", "allowed"), ("~*declared", "revoked")] {
+    // Of the errors, only a denial speaks of the script.
+    for (keys, wrong) in [("~*", " script"), ("~*declared", "written")] {
         let change = ["ACL", "SETUSER", "drill", "on", ">drill", "+@all", "resetkeys", keys];
         // A request in doubt could restore the permission later.
         if client.call(&change)?.is_err() || user.call(&["AUTH", "drill", "drill"])?.is_err() {
             return Ok(());
         }
-        _ = user.call(&["EVAL", SCRIPT, "2", "{a}declared", "{b}declared", value])?;
+        if let Ok(reply) = user.call(&["EVAL", SCRIPT, "2", "{a}declared", "{b}declared"])? {
+            let reply = words(&reply).concat();
+            require!(!reply.contains(wrong), "a script of a user with {keys} replies {reply}");
+        }
     }
-    let stored = words(&client.retry(|client| client.call(&["GET", "{c}guarded"]))?);
-    require!(stored != ["revoked"], "a script has written a key that its user had lost");
     Ok(())
 }

@@ -18,6 +18,7 @@ use squall_kvserver_core::cross::{
     Ack, AttemptId, Claim, IfLocked, KeySet, Mode, Position, Step, Verdict,
 };
 use squall_kvserver_frontend::{BatchKind, ClientSession, IsWanted, Route};
+use squall_raft::bugs::{Bug, planted};
 use squall_resp::Frame;
 
 use super::spread::{KeysByGroup, keys_by_group, to_claims};
@@ -281,7 +282,8 @@ impl<'a> Driver<'a> {
             self.table.attempts.next(self.table.node.front_state.owner, claims[0].0.group);
         let mut held =
             Held { attempt, routes: Vec::new(), grants: Vec::new(), leased_at: Instant::now() };
-        let at_once = if self.if_locked == IfLocked::Fail { claims.len() } else { 1 };
+        let is_in_order = self.if_locked == IfLocked::Wait && !planted(Bug::LocksOutOfOrder);
+        let at_once = if is_in_order { 1 } else { claims.len() };
         for next in claims.chunks(at_once) {
             if let Err(setback) = self.add_locks(&mut held, next, request, self.if_locked) {
                 self.release(held, None);

@@ -98,6 +98,7 @@ fn execute(client: &KvClient, commands: &[Command]) -> Result<Vec<Reply>> {
         client.write_batch(commands.to_vec(), None).context("cannot write to the cluster")?;
     for (command, reply) in commands.iter().zip(&replies) {
         if let Reply::Error(text) = reply {
+            ensure!(!text.starts_with("UNCERTAIN"), "cannot write to the cluster: {text}");
             let advice = if text.starts_with("CROSSSLOT") { CROSSSLOT_ADVICE } else { "" };
             bail!("the cluster refuses {}: {text}{advice}", describe(command));
         }

@@ -13,7 +13,6 @@ use squall_client::config::NodeConfig;
 use squall_client::http::StatusError;
 use squall_client::latency::Stage;
 
-use crate::cli::cluster::RoundRobin;
 use crate::cli::output::{
     Column, OutputFormat, Table, reply_json, reply_text, say, warn_about_node,
 };
@@ -96,29 +95,10 @@ impl Timeline {
         let kv_client = cluster.kv_client()?;
         // Connect and open the session first, outside the measurement.
         kv_client.write_batch(Vec::new(), None)?;
-        let timeline = Self::measure(|id| {
-            let mut replies = kv_client.write_batch(vec![command.clone()], Some(id))?;
-            replies.pop().context("the cluster did not answer")
-        })?;
-        if !matches!(&timeline.reply, Reply::Error(text) if text.starts_with("CROSSSLOT")) {
-            return Ok(timeline);
-        }
-        // It has not run. Only the Redis port writes across partitions.
-        let mut redis = RoundRobin::default().connect(cluster, cluster.timeout)?;
-        Self::measure(|id| {
-            let parent = format!("00-{id:032x}-{id:016x}-01");
-            redis.push(&[b"CLIENT", b"SETINFO", b"TRACEPARENT", parent.as_bytes()]);
-            redis.push(&Vec::from_iter(command.iter().map(|word| &word[..])));
-            redis.flush()?;
-            redis.receive()?;
-            Ok(redis.receive()?)
-        })
-    }
-
-    fn measure(write: impl FnOnce(NonZeroU64) -> Result<Reply>) -> Result<Self> {
         let id = NonZeroU64::new(fastrand::u64(1..)).expect("the range starts at 1");
         let sent_us = now_us();
-        let reply = write(id)?;
+        let mut replies = kv_client.write_batch(vec![command], Some(id))?;
+        let reply = replies.pop().context("the cluster did not answer")?;
         let returned_us = now_us();
         let events = vec![
             Event { at_us: sent_us, node: None, what: "sent".into() },
