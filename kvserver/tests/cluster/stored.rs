@@ -10,8 +10,8 @@
 //! of each partition, after a move. `level-7.tar.gz` has state format 10, with
 //! deliveries to a frozen node. `level-7-journal.tar.gz` has log format 3: one node that was killed
 //! while its partitions used the journal. `level-7-transactions.tar.gz` has state format 11: one
-//! node that was killed with locks and outboxes. `release.rs` opens what a whole release has
-//! written.
+//! node that was killed with locks and outboxes. `level-7-scripts.tar.gz` adds scripts and waits
+//! across partitions. `release.rs` opens what a whole release has written.
 
 mod release;
 
@@ -255,4 +255,20 @@ fn transactions_in_progress_end_whole_and_repeat_their_random_choices() {
         assert_eq!(redis.run(&format!("MGET{keys}")), "[6 5 6 6 5 5 6 6 5 6 6 5 5 5 5 5]");
     }
     assert_eq!(redis.run("SORT a;SORT b;EXPIRETIME b"), "[2 5 7 8], [2 5 7 8], 4102444800");
+}
+
+/// The snapshots have listeners. The logs have the pushes that woke them, and a script that left
+/// its partition after its first write.
+#[test]
+fn scripts_and_waits_across_partitions_replay_with_the_same_result() {
+    let mut cluster = Cluster::prepare_to_grow(1, 1, &[CLUSTER_ID]);
+    unpack(&cluster, "7-scripts", "data");
+    cluster.start_all();
+    let mut redis = cluster.redis(1);
+    assert_eq!(redis.run("MGET {b}n {c}n;LRANGE a 0 -1;LRANGE b 0 -1"), "[2 2], [z], [y]");
+    assert_eq!(redis.run("EVALSHA e63b4b15d229826942f173b90e168fa1be1d4db3 1 {b}n"), "3");
+    // A listener of the dead node is still at that key.
+    let mut waiter = crate::blocking::block(&cluster, 1, "BLPOP c d 0");
+    redis.run("RPUSH d w");
+    assert_eq!(waiter.next(), "[d w]");
 }
