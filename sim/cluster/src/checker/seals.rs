@@ -60,15 +60,15 @@ impl Checker {
         if children.is_empty() {
             return Ok(());
         }
-        let parent = self.replay_until_seal(options)?;
-        let mut wanted = records(&parent);
+        let (mut parent, seal, position) = self.replay_until_seal(options)?;
+        let (mut wanted, expected) = (records(&parent), heritage(&parent));
+        let had = sessions_at_seal(&mut parent, &seal, position)?;
         for child in children {
             let (group, machine) = (child.partition().group, child.first_state(options)?);
-            let (expected, found) = (heritage(&parent), heritage(&machine));
+            let found = heritage(&machine);
             ensure!(found == expected, "child {group} starts with {found}, not {expected}");
-            // The reply to a wait that the seal ends creates its session again, if that is gone.
-            let [had, has] = [&parent, &machine].map(|it| it.stored_stats().sessions);
-            ensure!(has >= had, "child {group} starts with {has} of {had} sessions");
+            let has = machine.stored_stats().sessions;
+            ensure!(has == had, "child {group} starts with {has} of {had} sessions");
             for (key, found) in records(&machine) {
                 let expected = wanted.remove(&key);
                 ensure!(
@@ -88,7 +88,11 @@ impl Checker {
             .with_context(|| format!("the first state of child {group} is unreadable"))
     }
 
-    fn replay_until_seal(&self, options: MachineOptions) -> Result<KvStateMachine> {
+    /// Returns the state before the seal, and the seal.
+    fn replay_until_seal(
+        &self,
+        options: MachineOptions,
+    ) -> Result<(KvStateMachine, Request, LogPosition)> {
         let (mut machine, commands) = (self.first_state(options)?, self.seen().commands.clone());
         // Locks have stopped any earlier seal.
         let seal_index = commands.last().map(|entry| entry.index);
@@ -101,7 +105,7 @@ impl Checker {
                     let tick = Proposal { level, ..Proposal::tick(now_ms) };
                     let tick = Request::decode(&tick.encode())?;
                     machine.apply_entry(&tick, position, None)?;
-                    return Ok(machine);
+                    return Ok((machine, request, position));
                 }
                 // Every replica skips a request that its session rejects.
                 drop(machine.apply_entry(&request, position, None));
@@ -111,6 +115,20 @@ impl Checker {
         }
         bail!("its log has no seal")
     }
+}
+
+/// Counts the sessions that each child must get. The seal may change them only by its replies to
+/// the waits that it ends: each can create a session again, and evict others.
+fn sessions_at_seal(
+    parent: &mut KvStateMachine,
+    seal: &Request,
+    position: LogPosition,
+) -> Result<u64> {
+    let before = parent.stored_stats().sessions;
+    drop(parent.take_notifications());
+    parent.apply_entry(seal, position, None)?;
+    let has_ended_waits = !parent.take_notifications().wakeups.is_empty();
+    Ok(if has_ended_waits { parent.stored_stats().sessions } else { before })
 }
 
 /// Describes what each child inherits whole.
