@@ -62,6 +62,14 @@ fn flush_of_a_divided_database_sends_one_message() {
 }
 
 #[test]
+fn blocking_move_across_partitions_tracks_no_key() {
+    let cluster = Cluster::single_node(&["partitions=4"]);
+    let (mut reader, mut receiver) = track(&cluster, 1, "");
+    assert_eq!(reader.run("RPUSH a x;BLMOVE a b LEFT LEFT 0;GET c;SET c 1"), "1, x, nil, OK");
+    assert_invalidated(&mut receiver, "c");
+}
+
+#[test]
 fn id_from_another_node_is_no_target() {
     let cluster = Cluster::start_with_all_features();
     let _others: Vec<_> = (0..20).map(|_| cluster.redis(2)).collect();

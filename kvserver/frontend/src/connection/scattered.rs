@@ -142,8 +142,12 @@ impl Connection<'_> {
     /// Runs a command without waiting. Its reply has a receipt.
     fn take(&mut self, call: &Call, waiting: &Waiting) -> Outcome {
         let transaction = guarded(self.database, iter::empty(), call.scattered_try())?;
-        let batch = Arc::new(Batch { waiting: waiting.clone(), ..self.batch(vec![transaction]) });
-        let part = Part { batch, kind: BatchKind::Write, route: None };
+        let mut batch = Batch { waiting: waiting.clone(), ..self.batch(vec![transaction]) };
+        if let Some(caller) = &mut batch.caller {
+            // The client has not made the read for the receipt.
+            Arc::make_mut(caller).tracks_reads = false;
+        }
+        let part = Part { batch: Arc::new(batch), kind: BatchKind::Write, route: None };
         let outcome = self.send_to_cluster(&part)?;
         self.note_partition_of(&part);
         Ok(match self.final_reply(outcome) {
