@@ -66,6 +66,8 @@ QUEUES = {
     "django": ":1:page:0",
 }
 SIDEKIQ_QUEUES = "critical", "default", "low"
+# An RQ worker whose connection breaks pauses for 2 s before it exits.
+WORKER_EXIT_SECONDS = 5
 AT_LEAST_ONCE = "CONFIG", "SET", "blocking-delivery", "at-least-once"
 
 
@@ -259,6 +261,7 @@ class DividedTrial(Trial):
         self.check_errors("before the kill")
 
         victim = self.kill_node()
+        exits_end = time.monotonic() + WORKER_EXIT_SECONDS
         cluster.place(self.queue)
         if self.keeps_node or cluster.sentinel_ports:
             self.advance(jobs, f"without node {victim}")
@@ -268,6 +271,8 @@ class DividedTrial(Trial):
         with cluster.connect(victim) as connection:
             connection("CONFIG", "RESETSTAT")
         self.advance(jobs, "after the restart")
+        time.sleep(max(0, exits_end - time.monotonic()))
+        self.supervise()
         self.errors_allowed = 0 if self.keeps_node else self.errors()
         self.check_errors("after the kill")
 
