@@ -130,6 +130,21 @@ fn contended_keys_fail_no_request() {
 }
 
 #[test]
+fn waits_at_the_clients_node_name_their_key() {
+    let cluster = Cluster::single_node(&["partitions=4"]);
+    let mut clients = [(); 8].map(|()| cluster.redis(1));
+    let contended = eventually("a request waits for its turn", || {
+        clients.iter_mut().for_each(|it| it.send(b"MSET a 1 b 1\r\n").unwrap());
+        assert_eq!(clients.each_mut().map(Redis::next), ["OK"; 8]);
+        let mut reports = cluster.admin().partition_reports().unwrap();
+        let mut replicas = reports.remove(&1)?.replicas.into_iter();
+        replicas.find(|it| it.partition.group.is_root())?.contended
+    });
+    assert_eq!(contended.key, "\"a\"");
+    assert!(cluster.metric(1, "squall_lock_waits_total") > Some(0.0));
+}
+
+#[test]
 fn limits_refuse_a_whole_transaction_and_let_deletions_run() {
     let cluster = start();
     let (admin, user) = (&mut cluster.redis(1), &mut cluster.redis(2));

@@ -153,7 +153,7 @@ impl Connection<'_> {
             match result.map(|outcome| outcome?.replies.pop()) {
                 Ok(Some(Frame::Error(text))) => return Err(text.into_owned()),
                 Ok(Some(reply)) => return Ok(reply),
-                Ok(None) => return Err("the cluster has forgotten the request".to_owned()),
+                Ok(None) => return Err("the outcome of the request is unknown".to_owned()),
                 Err(BackendError::Refused(text)) => return Err(text),
                 Err(error) if !self.may_retry(&error) => return Err(error.to_string()),
                 Err(BackendError::Uncertain(_)) => may_have_run = true,

@@ -1,4 +1,5 @@
-//! The keys for whose locks requests have lately waited longest at one leader.
+//! The keys for whose locks requests have lately waited longest at one leader. The root's
+//! replica counts the waits at the client's node.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

@@ -8,7 +8,7 @@ use std::time::Instant;
 pub(crate) struct CrossGauges {
     pub reads: Timed,
     pub writes: Timed,
-    /// The requests that have waited for a lock at a leader on this node.
+    /// The requests that have waited for a lock at a leader on this node, or for their turn.
     pub lock_waits: Timed,
     /// The reads that needed locks.
     pub locking_reads: AtomicU64,

@@ -13,9 +13,11 @@
 //! | `table.rs`, `routes.rs` | The groups that the node knows; which of them has a key. |
 //! | `dispatch.rs` | Makes the parts of a connection's batch. |
 //! | `across/`, `ledger.rs` | Runs a request atomically in several partitions; what those share. |
+//! | `turns.rs` | Queues those that have the same keys. |
 //! | `stages.rs`, `strays.rs` | Runs the Lua of such a request; which scripts have become one. |
 //! | `all_keys.rs`, `merge.rs` | Makes those of a call for all keys; makes one reply of theirs. |
-//! | `client_batch.rs`, `client_transaction.rs` | Makes those of a `KvClient`'s batch, which has its own session. |
+//! | `client_batch.rs` | Makes those of a `KvClient`'s batch, which has its own session. |
+//! | `client_transaction.rs` | Runs one that crosses slots, at most once. |
 //! | `anywhere.rs` | Makes those of a read that any partition can serve. |
 //! | `fan_out.rs` | Sends several parts in parallel. |
 //! | `send.rs`, `retry.rs` | Sends one part; decides whether and where to send it again. |
@@ -46,6 +48,7 @@ mod shared_state;
 mod stages;
 mod strays;
 mod table;
+mod turns;
 
 pub(super) use self::dispatch::Dispatcher;
 pub(super) use self::shared_state::share_from_own_root;

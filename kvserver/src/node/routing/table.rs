@@ -19,6 +19,7 @@ use super::ledger::{Attempts, Finished};
 use super::routes::Routes;
 use super::stages::Stages;
 use super::strays::Strays;
+use super::turns::Turns;
 use crate::node::cluster::GroupProgress;
 use crate::node::context::NodeContext;
 use crate::node::request::{Attempt, GroupHandle, Groups, NO_LEADER, Replica, Request};
@@ -39,6 +40,7 @@ pub(crate) struct RoutingTable {
     /// Held while a handle is added.
     adding: Mutex<()>,
     pub(super) attempts: Attempts,
+    pub(super) turns: Turns,
     pub(super) finished: Finished,
     pub(super) stages: Stages,
     pub strays: Strays,
@@ -56,6 +58,7 @@ impl RoutingTable {
             latest: AtomicUsize::new(0),
             adding: Mutex::default(),
             attempts: Attempts::default(),
+            turns: Turns::default(),
             finished: Finished::default(),
             stages: Stages::default(),
             strays: Strays::default(),

@@ -71,10 +71,12 @@ fn unused_turn_passes_on(client: &mut Client) -> Verdict {
 /// Only the end of a lease would break a deadlock. A late election or move delays single rounds.
 fn contenders_do_not_deadlock(client: &mut Client) -> Verdict {
     const LEASE: Duration = Duration::from_millis(500);
+    const HOT: &str = "MSET {a}hot 1 {b}hot 1 {c}hot 1 {d}hot 1";
     const CONTENDERS: u32 = 4;
     let time_of = |clients: u32| {
         let started = client.cluster.world.now();
-        let start = |_| start(client, "MSET {a}hot 1 {b}hot 1 {c}hot 1 {d}hot 1");
+        // With equal keys, they would take turns at their node.
+        let start = |own| start(client, &format!("{HOT} hot{own} 1"));
         for mut contender in Vec::from_iter((0..clients).filter_map(start)) {
             _ = contender.open().and_then(|connection| connection.recv_response());
         }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use squall_client::execute::ExecuteFailure;
 use squall_kvserver_core::command::{Batch, Place, Setup, Waiting, flag};
-use squall_kvserver_core::cross::{Ack, Mode, Runner, Step, Verdict};
+use squall_kvserver_core::cross::{Ack, Claim, Mode, Runner, Step, Verdict};
 use squall_kvserver_core::state_machine::BatchOutcome;
 use squall_kvserver_core::store::users::Limit;
 use squall_kvserver_frontend::Route;
@@ -22,6 +22,7 @@ use crate::node::request::Request;
 use crate::node::routing::dispatch::Dispatched;
 use crate::node::routing::part::Successor;
 use crate::node::routing::routes::Routes;
+use crate::node::routing::turns::Turn;
 
 /// Before a Finish goes to an overloaded leader again.
 const OVERLOAD_PAUSE: Duration = Duration::from_millis(10);
@@ -100,6 +101,7 @@ impl<'a> Driver<'a> {
         // No limit refuses a read.
         let admitted = if request.is_read() { &Batch::default() } else { batch };
         self.trace = request.trace;
+        let _turn = self.wait_for_turn(batch);
         let found = &mut Found::of(batch);
         let result = self.retry(|driver, routes| {
             let claims = claims_of(routes, batch, Mode::Write, |all| {
@@ -129,6 +131,21 @@ impl<'a> Driver<'a> {
             }
         });
         Ok(result?.unwrap_or_else(|error| BatchOutcome::refused(error, batch)))
+    }
+
+    /// For an operator, that is a wait for a lock like those at the leaders.
+    fn wait_for_turn(&self, request: &Batch) -> Option<Turn<'a>> {
+        let table = self.table;
+        let mut turn = table.turns.join(request)?;
+        if turn.must_wait() {
+            self.note(format_args!("waits for this node's earlier requests with the same keys"));
+            let started = Instant::now();
+            table.node.gauges.cross.lock_waits.measure(|| turn.wait());
+            if let Some(key) = Claim::of(&request.calls, request.database).keys.names().next() {
+                table.root().shared.gauges.contention.lock().add(key, started);
+            }
+        }
+        Some(turn)
     }
 
     fn run_plan(
