@@ -103,6 +103,10 @@ struct Port<'a> {
 
 impl Connection for Port<'_> {
     fn exchange(&mut self, commands: &[Command]) -> Option<Vec<Reply>> {
+        // Below feature level 7, a script that leaves its slot fails, and its earlier writes stay.
+        if !self.must_cross && commands.iter().any(|words| words[0] == "EVAL") {
+            return None;
+        }
         let pack = |words: &Command| cmd(&words[0]).arg(&words[1..]).get_packed_command();
         self.open.send_packed_command(&Vec::from_iter(commands.iter().flat_map(pack))).ok()?;
         let replies = commands.iter().map(|_| self.open.recv_response().ok().map(convert));
