@@ -41,11 +41,13 @@ fn live_import_divides_commands_or_stops() {
         (cluster.redis(1).run("EXISTS {d}moved") == "1").then_some(())
     });
     source.client.run("RENAME a b");
+    eventually("a write crosses slots", || (cluster.redis(1).run("GET b") == "2").then_some(()));
+    source.client.run("SWAPDB 0 2");
     assert_eq!(import.exit_code(), Some(2));
-    source.client.run("RENAME b a");
+    source.client.run("SWAPDB 0 2");
     assert_eq!(RedisServer::exported_from(&cluster).content(), source.content());
 
-    source.client.run("RENAME a b;CONFIG SET notify-keyspace-events AKE");
+    source.client.run("RENAME b a;CONFIG SET notify-keyspace-events AKE");
     let address = source.address.to_string();
     let content = source.content();
     cluster.kvctl_ok(&["import", "--from", &address, "--scan", "--flush", "--switch-over"]);
