@@ -1,9 +1,11 @@
 //! Scripts and functions across partitions. The keys `b`, `c`, `d` and `a` lie in one each.
 
 use std::thread;
+use std::time::{Duration, UNIX_EPOCH};
 
 use crate::across::start;
 use crate::harness::{Cluster, Redis, eventually};
+use crate::hot_leaders::leader_of;
 use crate::tiers::wait_until_cold;
 use crate::tracking::{assert_invalidated, track};
 
@@ -134,6 +136,25 @@ fn endless_script_can_be_killed() {
     eventually("the script ends", || (admin.run("SCRIPT KILL") == "OK").then_some(()));
     assert!(redis.next().contains("killed"));
     assert_eq!(admin.run("EXISTS a b"), "0");
+}
+
+#[test]
+fn long_wait_for_a_lock_leaves_the_time_for_an_election() {
+    let mut cluster = Cluster::start(&["partitions=4", "leader_wait_timeout_ms=8000"]);
+    let leader = leader_of(&cluster.wait_for_balance(), "b").unwrap();
+    let [mut holder, mut within, mut across] = [(); 3].map(|()| cluster.redis(leader % 3 + 1));
+    // The time stands still within a run. So only the run after the failover ends.
+    let end = UNIX_EPOCH.elapsed().unwrap().as_secs() + 9;
+    let slow = script(&format!("while r('time')[1] + 0 < {end} do r('get', 'b') end"), "a b");
+    holder.run(&format!("MULTI;{slow}"));
+    holder.send(b"EXEC\r\n").unwrap();
+    // If the script is slow to begin, the others only wait less.
+    thread::sleep(Duration::from_secs(1));
+    within.send(b"SET b 1\r\n").unwrap();
+    across.send(b"MSET b 1 c 1\r\n").unwrap();
+    thread::sleep(Duration::from_secs(9));
+    cluster.kill_node(leader);
+    assert_eq!([holder.next(), within.next(), across.next()], ["[nil]", "OK", "OK"]);
 }
 
 #[test]

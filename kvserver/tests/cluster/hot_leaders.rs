@@ -4,7 +4,7 @@ use squall_api::partitions::{Overview, key_slot};
 
 use crate::harness::{Cluster, eventually};
 
-fn leader_of(overview: &Overview, key: &str) -> Option<u64> {
+pub fn leader_of(overview: &Overview, key: &str) -> Option<u64> {
     let slot = key_slot(key.as_bytes());
     overview.partitions.iter().find(|view| view.partition.scope.has(0, slot))?.leader
 }

@@ -28,7 +28,7 @@ use squall_api::partitions::GroupId;
 use squall_client::execute::ExecuteFailure;
 use squall_kvserver_core::command::{Batch, Call};
 use squall_kvserver_core::state_machine::{BatchOutcome, Stop};
-use squall_kvserver_frontend::{ClientSession, IsWanted, Route};
+use squall_kvserver_frontend::{ClientSession, IsWanted, LeaderLoss, Route};
 use squall_raft::bugs::{Bug, planted};
 use squall_raft::core::types::NodeId;
 
@@ -79,7 +79,8 @@ pub(super) struct InProgress<'a> {
     doubt: Option<ExecuteFailure>,
     /// The request repeats a number that may have run, in this group or in an ancestor.
     is_repeated: bool,
-    has_queued: bool,
+    /// How long the request has waited for locks, if it has met one.
+    queued: Option<Duration>,
     /// An attempt whose consequences the loop has yet to draw.
     failed: Option<Box<Attempt>>,
 }
@@ -95,7 +96,7 @@ impl<'a> InProgress<'a> {
             has_pooled_session: false,
             doubt: None,
             is_repeated: false,
-            has_queued: false,
+            queued: None,
             failed: None,
         }
     }
@@ -133,8 +134,12 @@ impl<'a> InProgress<'a> {
     #[cold]
     #[inline(never)] // Its frame would deepen the stack of every connection.
     fn queue(&mut self, group: &GroupHandle) {
-        self.has_queued = true;
+        let started = Instant::now();
         self.failed = Some(Box::new(group.attempt_in_turn(&self.request)));
+        let waited = started.elapsed();
+        *self.queued.get_or_insert_default() += waited;
+        // The request has had a leader meanwhile.
+        self.since += waited;
     }
 
     /// Continues a request in doubt at the group that has its session now, with the same number.
@@ -393,22 +398,26 @@ impl RoutingTable {
         numbering: &Numbering,
         attempt: &Attempt,
     ) -> Facts {
-        let waited = progress.since.elapsed();
-        // While all partitions have leaders, every lock ends.
-        let awaits_turn = matches!(attempt, Attempt::Locked)
-            && part.successor != Successor::None
-            && self.lost().next().is_none();
-        let grace = if awaits_turn { SCRIPT_TIME_MAX } else { Duration::ZERO };
+        let is_locked = matches!(attempt, Attempt::Locked);
+        let queued = progress.queued.filter(|_| is_locked).unwrap_or_default();
+        let waited = progress.since.elapsed() + queued;
+        let awaits_turn = is_locked && part.successor != Successor::None;
+        let timeout = if awaits_turn { self.lock_wait_timeout() } else { self.leader_wait_timeout };
         Facts {
             repeatable: numbering.repeatable(&part.request),
             is_in_doubt: progress.is_in_doubt(),
             follows_keys: part.successor != Successor::None,
             has_split: self.of(progress.route.group).has_passed_on(&progress.request.batch),
             has_pooled_session: progress.has_pooled_session,
-            has_queued: progress.has_queued,
-            is_late: waited >= self.leader_wait_timeout + grace
-                || (waited >= STOP_WAIT && self.node.is_stopping()),
+            has_queued: progress.queued.is_some(),
+            is_late: waited >= timeout || (waited >= STOP_WAIT && self.node.is_stopping()),
         }
+    }
+
+    /// How long a part may wait for locks. They all end, unless a partition stays without a leader.
+    pub(super) fn lock_wait_timeout(&self) -> Duration {
+        let is_lasting = self.lost().any(|group| group.leader_loss() == Some(LeaderLoss::Lasting));
+        self.leader_wait_timeout + if is_lasting { Duration::ZERO } else { SCRIPT_TIME_MAX }
     }
 
     /// Returns where a part goes by the latest routes, after the group of `stale` has split.

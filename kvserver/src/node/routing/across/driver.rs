@@ -117,6 +117,8 @@ pub(super) struct Driver<'a> {
     if_locked: IfLocked,
     /// An earlier attempt has not reached some leader.
     has_missed_leader: bool,
+    /// This attempt has given up a [`LeaderWait::Brief`], and not a wait for a lock.
+    has_abandoned_search: bool,
     /// What the drafts have shown that the request writes, for the limits on memory.
     pub expected_bytes: u64,
     /// The nodes trace its Commit, and this one notes the other steps.
@@ -167,6 +169,7 @@ impl<'a> Driver<'a> {
             lease: LEASE_MIN,
             if_locked: IfLocked::Fail,
             has_missed_leader: false,
+            has_abandoned_search: false,
             expected_bytes: 0,
             trace: None,
         }
@@ -187,6 +190,7 @@ impl<'a> Driver<'a> {
         let mut first_failure = None;
         for _ in 0..ATTEMPTS_MAX {
             let started = Instant::now();
+            self.has_abandoned_search = false;
             match attempt(self, self.table.routes()) {
                 Ok(result) => return Ok(Ok(result)),
                 Err(Setback::Refused(error)) => return Ok(Err(error)),
@@ -198,8 +202,11 @@ impl<'a> Driver<'a> {
                 Err(Setback::Failed(
                     ExecuteFailure::NotLeader { .. } | ExecuteFailure::Unreachable(_),
                 )) => {
-                    let waited = first_failure.get_or_insert(started).elapsed();
-                    let is_late = waited >= self.table.leader_wait_timeout;
+                    // An old request may have waited only for locks. After a brief search, its
+                    // next attempt waits for the leaders in full.
+                    let timeout = self.table.leader_wait_timeout;
+                    let is_late = !self.has_abandoned_search
+                        && first_failure.get_or_insert(started).elapsed() >= timeout;
                     if is_late || self.table.node.is_stopping() || !(self.is_wanted)() {
                         return Err(NO_LEADER);
                     }
@@ -235,7 +242,12 @@ impl<'a> Driver<'a> {
             LeaderWait::Regardless => true,
             LeaderWait::Brief => started.elapsed() < SEARCH_MAX,
         };
-        self.table.send_pipeline(&parts, self.connection, &keeps_waiting, |_, sent, _, _| sent)
+        let sent =
+            self.table.send_pipeline(&parts, self.connection, &keeps_waiting, |_, sent, _, _| sent);
+        self.has_abandoned_search |= matches!(leader_wait, LeaderWait::Brief)
+            && sent.iter().any(Result::is_err)
+            && started.elapsed() < self.table.lock_wait_timeout();
+        sent
     }
 
     /// Returns the ack in the reply to a step, and the reply to its piece.
