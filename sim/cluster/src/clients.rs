@@ -430,10 +430,19 @@ fn by_kv_client(kv_client: &KvClient, key: &str, op: &ClientOp) -> OpResult {
 }
 
 pub(crate) fn connect(traffic: &Traffic, node: usize) -> RedisResult<Connection> {
+    connect_within(traffic, node, Duration::from_secs(2))
+}
+
+/// `timeout` includes the login, which may wait for an election.
+pub(crate) fn connect_within(
+    traffic: &Traffic,
+    node: usize,
+    timeout: Duration,
+) -> RedisResult<Connection> {
     let nodes = &traffic.config.nodes;
     let address = nodes[node % nodes.len()].redis_address();
     let client = redis::Client::open(format!("redis://:{}@{address}/", traffic.password))?;
-    let connection = client.get_connection_with_timeout(Duration::from_secs(2))?;
+    let connection = client.get_connection_with_timeout(timeout)?;
     connection.set_read_timeout(Some(Duration::from_secs(8)))?;
     connection.set_write_timeout(Some(Duration::from_secs(8)))?;
     Ok(connection)

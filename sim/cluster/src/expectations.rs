@@ -1,6 +1,6 @@
 //! The checks of scenarios that need a quiet cluster: see [`Expectation`].
 
-use crate::clients::connect;
+use crate::clients::{connect, connect_within};
 use crate::cluster::{Cluster, Member};
 use crate::plan::{Expectation, Target};
 use redis::{Connection, Value, cmd};
@@ -40,7 +40,7 @@ fn powered(cluster: &Cluster) -> impl Iterator<Item = &Member> {
 }
 
 fn select(cluster: &Cluster, member: &Member, database: u8) -> redis::RedisResult<Connection> {
-    let mut connection = connect(&cluster.traffic, member.id as usize - 1)?;
+    let mut connection = connect_within(&cluster.traffic, member.id as usize - 1, TIMEOUT)?;
     cmd("SELECT").arg(database).exec(&mut connection)?;
     Ok(connection)
 }
