@@ -6,7 +6,7 @@ use std::time::Instant;
 use squall_resp::Frame;
 
 use super::settings::{Config, FrontEndOptions, NodeLimits, Tunable};
-use super::shared::{CommandLogs, HotKeys, LongScripts, ScriptHistory};
+use super::shared::{CommandLogs, HotKeys, ScriptHistory};
 use super::{BroadcastRequest, Clients, Cluster, Completed, SharedState};
 use crate::sync::StdMutex;
 
@@ -24,7 +24,6 @@ pub struct FrontEnd {
     pub(super) config: Config,
     pub(super) command_logs: CommandLogs,
     pub(super) hot_keys: HotKeys,
-    pub(super) long_scripts: LongScripts,
     pub(super) script_history: ScriptHistory,
     /// For `min-replicas-to-write`. Held during the broadcast, so that one connection counts.
     pub(super) replicas: StdMutex<Option<ReplicaCount>>,
@@ -46,7 +45,6 @@ impl FrontEnd {
             shared,
             command_logs: CommandLogs::default(),
             hot_keys: HotKeys::default(),
-            long_scripts: LongScripts::default(),
             script_history: ScriptHistory::default(),
             replicas: StdMutex::default(),
         }

@@ -139,6 +139,19 @@ fn endless_script_can_be_killed() {
 }
 
 #[test]
+fn kill_stops_a_script_at_its_next_call() {
+    let cluster = start();
+    let (redis, admin) = (&mut cluster.redis(1), &mut cluster.redis(1));
+    // It computes for all of its first trial. The second has the steps to complete it.
+    let long = "for i = 1, 5e6 do end for i = 1, 2e4 do r('incr', 'a') end";
+    redis.send(format!("{}\r\n", script(long, "a b")).as_bytes()).unwrap();
+    eventually("the script ends", || (admin.run("SCRIPT KILL") == "OK").then_some(()));
+    assert!(redis.next().contains("killed"));
+    assert_eq!(admin.run("EXISTS a"), "0");
+    assert_eq!(eval(redis, "return r('incr', 'a')", "a b"), "1");
+}
+
+#[test]
 fn long_wait_for_a_lock_leaves_the_time_for_an_election() {
     let mut cluster = Cluster::start(&["partitions=4", "leader_wait_timeout_ms=8000"]);
     let leader = leader_of(&cluster.wait_for_balance(), "b").unwrap();

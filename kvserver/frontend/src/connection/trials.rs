@@ -44,8 +44,8 @@ impl Connection<'_> {
     /// Runs ever longer trials of a script, until one completes or a `KILL` arrives.
     fn run_long(&mut self, call: &Call) -> Frame {
         let started = self.session.received;
-        let scripts = &self.front.long_scripts;
-        let running = scripts.insert(call.clone(), self.database, started);
+        let scripts = &self.front.shared.long_scripts;
+        let running = scripts.insert(self.session.id, call.clone(), self.database, started);
         let mut reply = None;
         let mut steps = Batch::FIRST_TRIAL_STEPS;
         while reply.is_none() && !running.must_stop.load(Relaxed) {

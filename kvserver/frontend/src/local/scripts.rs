@@ -17,7 +17,7 @@ const NOT_BUSY: Frame = Frame::error("NOTBUSY No scripts in execution right now.
 /// Refuses a command once a script of this node has run for `busy-reply-threshold`, as Redis does.
 #[inline]
 pub fn check_busy(connection: &Connection, call: &Call) -> Parsed<()> {
-    if !connection.front.long_scripts.is_any() || call.spec.has(flag::ALLOW_BUSY) {
+    if !connection.front.shared.long_scripts.is_any() || call.spec.has(flag::ALLOW_BUSY) {
         return Ok(());
     }
     let queued = if call.spec.is(Local::Exec) { connection.transaction.calls() } else { &[] };
@@ -46,12 +46,17 @@ fn blocking_script(connection: &Connection, call: &Call) -> Option<Arc<LongScrip
         // It declares no keys, so it may use any partition of its database.
         None => needed.is_some() && script.database == database,
     };
-    front.long_scripts.all().into_iter().find(|script| is_overdue(script) && is_in_the_way(script))
+    front
+        .shared
+        .long_scripts
+        .all()
+        .into_iter()
+        .find(|script| is_overdue(script) && is_in_the_way(script))
 }
 
 /// `SCRIPT KILL` and `FUNCTION KILL`. Waits for the end of the current trial.
 pub fn kill(connection: &mut Connection, args: &[Bytes]) -> Outcome {
-    let running = connection.front.long_scripts.oldest().ok_or(NOT_BUSY)?;
+    let running = connection.front.shared.long_scripts.oldest().ok_or(NOT_BUSY)?;
     ensure!(is(&args[0], running.family()), running.busy());
     running.must_stop.store(true, Relaxed);
     ensure!(*running.was_killed.wait(), NOT_BUSY);
@@ -60,7 +65,7 @@ pub fn kill(connection: &mut Connection, args: &[Bytes]) -> Outcome {
 
 /// `FUNCTION STATS`
 pub fn stats(connection: &mut Connection) -> Outcome {
-    let running = connection.front.long_scripts.oldest();
+    let running = connection.front.shared.long_scripts.oldest();
     if let Some(script) = &running {
         ensure!(script.call.spec.has(flag::CALLS_FUNCTION), script.busy());
     }

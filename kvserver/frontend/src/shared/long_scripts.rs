@@ -19,6 +19,8 @@ pub(crate) struct LongScripts {
 }
 
 pub(crate) struct LongScript {
+    /// The `CLIENT ID` of its connection.
+    client: u64,
     pub call: Call,
     pub database: u8,
     pub started: Instant,
@@ -29,8 +31,15 @@ pub(crate) struct LongScript {
 }
 
 impl LongScripts {
-    pub fn insert(&self, call: Call, database: u8, started: Instant) -> Arc<LongScript> {
+    pub fn insert(
+        &self,
+        client: u64,
+        call: Call,
+        database: u8,
+        started: Instant,
+    ) -> Arc<LongScript> {
         let script = Arc::new(LongScript {
+            client,
             call,
             database,
             started,
@@ -52,6 +61,11 @@ impl LongScripts {
     #[inline]
     pub fn is_any(&self) -> bool {
         self.is_any.load(Relaxed)
+    }
+
+    pub fn must_stop(&self, client: u64) -> bool {
+        let is_meant = |it: &Arc<LongScript>| it.client == client && it.must_stop.load(Relaxed);
+        self.is_any() && self.running.lock().iter().any(is_meant)
     }
 
     pub fn all(&self) -> Vec<Arc<LongScript>> {

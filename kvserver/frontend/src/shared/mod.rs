@@ -58,7 +58,8 @@ pub(crate) use self::key_use::{LFU_DECAY_MINUTES_DEFAULT, LFU_LOG_FACTOR_DEFAULT
 pub(crate) use self::lease::PauseMode;
 use self::lease::{Lease, Pauses};
 use self::log_filter::LogFilter;
-pub(crate) use self::long_scripts::{LongScript, LongScripts};
+pub(crate) use self::long_scripts::LongScript;
+use self::long_scripts::LongScripts;
 pub(crate) use self::meter::Usage;
 pub(crate) use self::monitor_line::{monitor_line, redacted};
 pub use self::per_worker::PerWorker;
@@ -103,6 +104,7 @@ pub struct SharedState {
     /// The node keeps values on disk, which a pipeline may have to read.
     pub has_tier: AtomicBool,
     pub(crate) repeats: Repeats,
+    pub(crate) long_scripts: LongScripts,
     /// By group: the last entry whose messages and wakeups are delivered, or being delivered.
     applied_indexes: Box<[AppliedIndex; GROUPS_MAX]>,
     /// A node has requested one of those since [`Self::wait_for_progress_request`] last returned.
@@ -142,6 +144,7 @@ impl SharedState {
             workers: Arc::default(),
             has_tier: AtomicBool::new(false),
             repeats: Repeats::default(),
+            long_scripts: LongScripts::default(),
             applied_indexes: Box::new(std::array::from_fn(|_| AppliedIndex::default())),
             is_progress_requested: StdMutex::default(),
             progress_requested: Condvar::default(),
@@ -157,6 +160,12 @@ impl SharedState {
     /// Whether the end of a connection's input may come from the node instead of the client.
     pub fn is_stopping(&self) -> bool {
         self.is_stopping.load(Relaxed)
+    }
+
+    /// Whether a `KILL` waits for the script of the connection with this `CLIENT ID`.
+    #[doc(hidden)]
+    pub fn must_stop_script(&self, client: u64) -> bool {
+        self.long_scripts.must_stop(client)
     }
 
     pub fn applied_index(&self, group: GroupId) -> u64 {

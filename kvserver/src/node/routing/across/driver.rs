@@ -34,6 +34,8 @@ const LEASE_MIN: Duration = Duration::from_millis(500);
 const LEASE_MAX: Duration = Duration::from_secs(32);
 /// How long a request searches for a leader while its attempt holds locks.
 const SEARCH_MAX: Duration = Duration::from_millis(50);
+/// How many of those may fail after the request's time for finding leaders is over.
+const LATE_SEARCHES_MAX: u32 = 3;
 /// Only faults make a request need more than a few attempts.
 const ATTEMPTS_MAX: u32 = 32;
 /// By how much the log times of partitions may differ.
@@ -182,12 +184,16 @@ impl<'a> Driver<'a> {
         }
     }
 
+    pub fn must_stop_script(&self) -> bool {
+        self.table.node.front_state.must_stop_script(self.connection.id)
+    }
+
     /// Makes attempts with the latest routes, until one has a result or an error reply.
     pub fn retry<R>(
         &mut self,
         mut attempt: impl FnMut(&mut Self, &'a Routes) -> Result<R, Setback>,
     ) -> Result<Result<R, Frame>, ExecuteFailure> {
-        let mut first_failure = None;
+        let (mut first_failure, mut late_failures) = (None, 0);
         for _ in 0..ATTEMPTS_MAX {
             let started = Instant::now();
             self.has_abandoned_search = false;
@@ -205,8 +211,11 @@ impl<'a> Driver<'a> {
                     // An old request may have waited only for locks. After a brief search, its
                     // next attempt waits for the leaders in full.
                     let timeout = self.table.leader_wait_timeout;
-                    let is_late = !self.has_abandoned_search
-                        && first_failure.get_or_insert(started).elapsed() >= timeout;
+                    if first_failure.get_or_insert(started).elapsed() >= timeout {
+                        late_failures += 1;
+                    }
+                    let allowed = if self.has_abandoned_search { LATE_SEARCHES_MAX } else { 0 };
+                    let is_late = late_failures > allowed;
                     if is_late || self.table.node.is_stopping() || !(self.is_wanted)() {
                         return Err(NO_LEADER);
                     }
@@ -363,6 +372,9 @@ impl<'a> Driver<'a> {
     pub fn release(&mut self, Held { attempt, routes, .. }: Held, decision: Option<Position>) {
         let release = Step::Release { attempt, decision };
         let releases = routes.into_iter().map(|route| (route, release.to_batch()));
+        // It is not why the attempt has ended.
+        let had_abandoned_search = self.has_abandoned_search;
         self.send(releases, Successor::Any, LeaderWait::Brief);
+        self.has_abandoned_search = had_abandoned_search;
     }
 }
