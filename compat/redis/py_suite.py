@@ -36,6 +36,10 @@ class PySuite(suite.Suite):
         super().__init__(options)
         self.python = downloads.python_with(f"redis=={downloads.REDIS_PY}", *PACKAGES)
         self.source = downloads.redis_py_source(self.python)
+        if options.divided:
+            self.exceptions += suite.read_exceptions(
+                options.exceptions, f"{self.heading} on a divided database"
+            )
 
     def units(self) -> list[str]:
         return [f"resp{protocol}/{file}" for file in FILES.split() for protocol in (2, 3)]
