@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
-use super::undo::{entry_of, start};
+use super::undo::{entry_of, start, start_at_pace};
 use super::*;
 use crate::across::exec;
 use crate::harness::Redis;
@@ -69,18 +69,20 @@ fn assert_whole(backup: &Path) {
 
 #[test]
 fn transfers_keep_their_sum_in_reads_backups_and_restores() {
-    check_moments(2, 3, 4);
+    check_moments(2, 3, 4, OFTEN);
 }
 
 #[test]
 #[ignore = "long: `make test-long`"]
 fn transfers_keep_their_sum_in_twenty_restores_around_a_split() {
-    check_moments(20, 5, 8);
+    // A debug build cannot archive 16 partitions much more often.
+    check_moments(20, 5, 8, &["--log-every", "1s"]);
 }
 
-fn check_moments(count: u64, nodes: usize, partitions: u32) {
+fn check_moments(count: u64, nodes: usize, partitions: u32, pace: &[&str]) {
     let archive = Archive::encrypted();
-    let (mut cluster, _archiver) = start(&archive, nodes, &[&format!("partitions={partitions}")]);
+    let (mut cluster, _archiver) =
+        start_at_pace(&archive, nodes, &[&format!("partitions={partitions}")], pace);
     let backup = beside(&cluster, "backup");
     let moments_ms = with_transfers(&cluster, |await_more| {
         Vec::from_iter((0..count).map(|round| {

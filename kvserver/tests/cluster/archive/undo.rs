@@ -8,12 +8,22 @@ use crate::harness::Redis;
 use crate::operator::json;
 
 pub(super) fn start(archive: &Archive, nodes: usize, settings: &[&str]) -> (Cluster, Archiver) {
+    start_at_pace(archive, nodes, settings, OFTEN)
+}
+
+/// `pace` has the archiver's options.
+pub(super) fn start_at_pace(
+    archive: &Archive,
+    nodes: usize,
+    settings: &[&str],
+    pace: &[&str],
+) -> (Cluster, Archiver) {
     let key_file = archive.key_file.as_ref().unwrap().display();
     let of_archive = format!("backup_url={}\nbackup_key_file={key_file}", archive.url());
     let mut cluster = Cluster::prepare_to_grow(nodes, nodes, &[settings, &[&of_archive]].concat());
     cluster.start_all();
     cluster.kvctl_ok(&["wait"]);
-    let archiver = archive.start(&cluster, OFTEN);
+    let archiver = archive.start(&cluster, pace);
     archive.wait_for_present();
     (cluster, archiver)
 }
