@@ -195,6 +195,7 @@ scenarios! {
     partial_restore;
     paused_leader;
     quorum_loss;
+    removal_before_a_seal;
     removed_leader;
     replaced_entries;
     reset_connections;

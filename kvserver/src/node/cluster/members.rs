@@ -13,6 +13,7 @@ pub(crate) struct Members {
     current: Mutex<Arc<Membership>>,
     /// Held from the check of a change to its end: two changes may be safe only one by one. Its
     /// holder sleeps, which `parking_lot` allows here: others only try the lock, and never wait.
+    /// A split holds it while it proposes a seal, which names the members.
     pub changing: Mutex<()>,
 }
 

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use squall_api::partitions::{GroupId, NodeReport, Survey};
+use squall_api::partitions::{GroupId, NodeReport, Stage, Survey};
 use squall_raft::core::Membership;
 use squall_raft::core::types::{Index, NodeId};
 
@@ -53,6 +53,12 @@ impl PartitionChecks for Partitions {
             && !is_removal
         {
             return Err("a split is in progress".into());
+        }
+        // The partitions exist, but cannot be checked until the map has them.
+        if root.has_children()
+            && map.current().is_some_and(|it| is_first(it.parent) && it.stage == Stage::Planned)
+        {
+            return Err("the new partitions are starting".into());
         }
         if changes.is_empty() {
             return Ok(());

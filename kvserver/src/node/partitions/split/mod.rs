@@ -9,6 +9,8 @@ use std::time::{Duration, Instant};
 use squall_api::features;
 use squall_api::partitions::{PartitionMap, Split, Stage};
 use squall_client::execute::ExecuteFailure;
+use squall_kvserver_core::command::Seal;
+use squall_raft::core::Status;
 use squall_resp::Frame;
 
 use self::step::{Action, Observed};
@@ -98,8 +100,7 @@ fn take_step(
         Some(Action::Advance) => true,
         // The parent's reply spares a round of reports.
         Some(Action::Seal(seal)) if table.handle(parent).is_some() => {
-            let request = Request::write(seal.to_call());
-            table.send_to_group(parent, request, &|| true)?.replies == [Frame::OK]
+            propose_seal(partitions, &seal, &raft)?
         }
         Some(Action::Seal(_)) | None => false,
     };
@@ -111,4 +112,26 @@ fn take_step(
         log::info!("split in progress: group {parent} {result}");
     }
     Ok(())
+}
+
+/// Returns whether the parent has applied `seal`, which was made for the root status `seen`.
+///
+/// The reports may have taken seconds since. Children that begin with a member which was removed
+/// meanwhile may never have a quorum.
+fn propose_seal(
+    partitions: &Partitions,
+    seal: &Seal,
+    seen: &Status,
+) -> Result<bool, ExecuteFailure> {
+    let (table, root) = (&partitions.table, &partitions.table.root().shared);
+    let Some(_changing) = root.members.changing.try_lock() else { return Ok(false) };
+    let has_same_members =
+        root.group.status().is_some_and(|now| now.raft.membership == seen.membership);
+    // Another leader may change the members at any time.
+    if !has_same_members || !root.is_leader() {
+        return Ok(false);
+    }
+    let request = Request::write(seal.to_call());
+    Ok(table.send_to_group(seal.split.parent, request, &|| root.is_leader())?.replies
+        == [Frame::OK])
 }
