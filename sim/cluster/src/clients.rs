@@ -1,6 +1,7 @@
 //! The clients of the linearizability check. They use `KvClient` or the unmodified `redis` crate.
 
 use crate::changes::Changes;
+use crate::checker::Checker;
 use crate::history::{History, LONG, Operation, Token, decode, encode};
 use crate::lock;
 use OpResult::{Done, Invalid, Refused, Unknown};
@@ -8,8 +9,10 @@ use bytes::Bytes;
 use redis::{Connection, RedisResult, Value, cmd};
 use squall_kvserver::client::{KvClient, KvClientError};
 use squall_kvserver::config::ClusterConfig;
+use squall_kvserver::features::CROSS_PARTITION;
 use squall_kvserver::resp::Reply;
 use squall_sim::{Random, World};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 
@@ -24,6 +27,7 @@ const IDLE: Duration = Duration::from_secs(7);
 pub(crate) struct Traffic {
     pub(crate) config: ClusterConfig,
     pub(crate) password: &'static str,
+    pub(crate) checker: Arc<Checker>,
     pub(crate) history: History,
     pub(crate) changes: Changes,
     pub(crate) stop: AtomicBool,
@@ -41,6 +45,7 @@ impl Traffic {
         Self {
             config,
             password,
+            checker: Arc::default(),
             history: History::default(),
             changes: Changes::default(),
             stop: AtomicBool::new(false),
@@ -116,6 +121,8 @@ enum OpResult {
     Unknown,
     /// It has not run and never will.
     Refused,
+    /// As `Refused`, if the store has split below feature level 7.
+    CrossSlot,
     /// A correct cluster never gives this reply.
     Invalid(String),
 }
@@ -290,7 +297,7 @@ fn step(
 ) -> Option<Operation> {
     let called = traffic.history.moment();
     let result = match kind {
-        ClientKind::KvClient(Some(kv_client)) => by_kv_client(kv_client, key, &op),
+        ClientKind::KvClient(Some(kv_client)) => by_kv_client(traffic, kv_client, key, &op),
         ClientKind::KvClient(None) => Invalid("cannot create a KvClient".into()),
         ClientKind::Redis { connection, node } => {
             if connection.is_none() {
@@ -319,6 +326,8 @@ fn step(
             }
         }
         Refused => {}
+        OpResult::CrossSlot if traffic.checker.allows_cross_slot_error() => {}
+        OpResult::CrossSlot => traffic.fail(format!("client {client}, {op:?} of {key}: CROSSSLOT")),
         Invalid(text) => traffic.fail(format!("client {client}, {op:?} of {key}: {text}")),
     }
     None
@@ -350,7 +359,7 @@ fn appended(token: Token, length: i64) -> OpResult {
     Done(Operation::Append(token, Some(length.max(0) as u64)))
 }
 
-fn by_kv_client(kv_client: &KvClient, key: &str, op: &ClientOp) -> OpResult {
+fn by_kv_client(traffic: &Traffic, kv_client: &KvClient, key: &str, op: &ClientOp) -> OpResult {
     let (a, b) = (format!("{key}a"), format!("{key}b"));
     let command = match op {
         ClientOp::Get if is_twins(key) => words(["MGET", &a, &b]),
@@ -376,12 +385,15 @@ fn by_kv_client(kv_client: &KvClient, key: &str, op: &ClientOp) -> OpResult {
         && text.starts_with("CROSSSLOT")
         && key.starts_with(TWINS)
     {
-        if *op != ClientOp::Get {
-            return Refused;
+        if *op != ClientOp::Get || traffic.checker.level() >= CROSS_PARTITION {
+            return OpResult::CrossSlot;
         }
-        // No transaction can write them any more.
         let reads = vec![words(["GET", &a]), words(["GET", &b])];
         result = kv_client.execute(reads, true).map(|values| vec![Reply::Array(values)]);
+        // Only below that level can no transaction have come between the reads.
+        if traffic.checker.level() >= CROSS_PARTITION {
+            return Refused;
+        }
     }
     let replies = match result {
         Ok(replies) => replies,
@@ -498,7 +510,7 @@ fn by_redis(connection: &mut Connection, key: &str, op: &ClientOp) -> Option<OpR
         (_, Ok(value)) => Invalid(format!("{value:?}")),
         (_, Err(error)) => match error.code() {
             Some("CLUSTERDOWN" | "TRYAGAIN" | "MOVED" | "DISKFULL") => Refused,
-            Some("CROSSSLOT") if key.starts_with(TWINS) => Refused,
+            Some("CROSSSLOT") if key.starts_with(TWINS) => OpResult::CrossSlot,
             Some("UNCERTAIN") => Unknown,
             Some(code) => Invalid(format!("{code}: {error}")),
             None => return None,

@@ -231,14 +231,15 @@ fn scenario(world: &World, nodes: u64, length: Duration, steps: &[Step], tuning:
     let asks_topology =
         |step: &Step| matches!(step.fault, Fault::Expect(Expectation::NoElection(_)));
     const CLIENTS: usize = 6;
+    let traffic = Traffic::new(config, PASSWORD, has_splits).with_tiers(limits.exist());
     let cluster = Arc::new(Cluster {
         world: world.clone(),
         members: members.collect(),
         clients: (0..CLIENTS).map(|client| world.add_host(&format!("client{client}"))).collect(),
         bootstrap,
         tuning,
-        checker: Arc::default(),
-        traffic: Arc::new(Traffic::new(config, PASSWORD, has_splits).with_tiers(limits.exist())),
+        checker: traffic.checker.clone(),
+        traffic: Arc::new(traffic),
         limits,
         backups,
         faults_ended: AtomicBool::new(false),

@@ -31,7 +31,7 @@ impl PartitionChecks for Partitions {
     fn check(&self, before: &Membership, after: &Membership) -> Result<(), String> {
         let root = &self.table.root().shared;
         let (map, layout) = root.gauges.map_and_layout();
-        // A member that is down or broken must be removable at any time.
+        // A member that is down or broken must be removable also during a split.
         let is_removal = before.ids().any(|id| !after.contains(id));
         let partitions = map.partitions().into_iter().filter(|it| !it.group.is_root());
         let change_of = |partition| {

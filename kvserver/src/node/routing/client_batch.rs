@@ -230,13 +230,11 @@ impl Dispatcher {
         };
         let steps = Steps::of(&request.batch);
         let routes = self.table.routes();
-        if request.is_read()
-            && steps.widest(routes).is_some_and(|target| self.must_cross(target, request))
-        {
-            let mut replies = self.execute_across(request, connection, ALWAYS)?.replies;
-            // A refusal concerns each call.
-            replies.resize(steps.0.len(), replies.first().cloned().unwrap_or(Frame::Nil));
-            return Ok(BatchOutcome::complete(replies));
+        let reads_across = |routes| {
+            request.is_read() && steps.widest(routes).is_some_and(|it| self.must_cross(it, request))
+        };
+        if reads_across(routes) {
+            return self.read_across(request, connection);
         }
         let partitions = routes.groups().map(|group| &self.table.of(group).partition);
         let extent = match partitions.filter(|partition| steps.concern(routes, partition)).count() {
@@ -253,6 +251,11 @@ impl Dispatcher {
         let reservation = Reservation::new(&self.table);
         let batch = ClientBatch { dispatcher: self, request, steps: &steps, extent, reservation };
         let mut parts = batch.run()?;
+        // A split may have divided its keys on the way.
+        let latest = self.table.routes();
+        if latest.version() != routes.version() && reads_across(latest) {
+            return self.read_across(request, connection);
+        }
         let mut authors = parts.iter().map(|part| part.author.as_ref().unwrap_or(&Frame::Nil));
         if !parts.is_empty() && authors.clone().all(|it| batch.reservation.is_echoed_by(it)) {
             return Ok(BatchOutcome::complete(self.run_client_transaction(request, connection)));
@@ -276,6 +279,13 @@ impl Dispatcher {
                 (_, None) => Footprint::of([*call], *database).refusal(),
             });
         }
+        Ok(BatchOutcome::complete(replies))
+    }
+
+    fn read_across(&self, request: &Request, connection: &mut ClientSession) -> Dispatched {
+        let mut replies = self.execute_across(request, connection, ALWAYS)?.replies;
+        // A refusal concerns each call.
+        replies.resize(request.batch.calls.len(), replies.first().cloned().unwrap_or(Frame::Nil));
         Ok(BatchOutcome::complete(replies))
     }
 

@@ -50,6 +50,7 @@ impl Seen {
                 memberships: [((index, term), members.clone())].into(),
                 all_states: self.all_states.as_ref().map(|_| BTreeMap::new()),
                 level: self.level,
+                first_level: self.level,
                 ..Seen::default()
             };
             self.children.push(Arc::new(Checker { seen: Mutex::new(seen), ..Checker::default() }));

@@ -70,6 +70,8 @@ struct Seen {
     commit_terms: BTreeMap<Index, Term>,
     /// The highest feature level in an applied entry.
     level: u32,
+    /// The level of a partition's parent at its seal.
+    first_level: u32,
     /// Nodes that have discarded their data, and synced nothing since.
     discarded: BTreeSet<NodeId>,
     /// Nodes whose state was changed, and has not been replaced since.
@@ -171,6 +173,12 @@ impl Checker {
     /// Returns the feature level that the cluster has reached.
     pub fn level(&self) -> u32 {
         self.seen().level
+    }
+
+    /// Whether a node may know of partitions, and not yet that requests may cross them.
+    pub(crate) fn allows_cross_slot_error(&self) -> bool {
+        let level = squall_kvserver::features::CROSS_PARTITION;
+        self.children().iter().any(|child| child.seen().first_level < level)
     }
 
     /// Records disk damage: the node may lack entries until it has copied them from the others.

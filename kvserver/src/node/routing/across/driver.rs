@@ -211,10 +211,13 @@ impl<'a> Driver<'a> {
                     // An old request may have waited only for locks. After a brief search, its
                     // next attempt waits for the leaders in full.
                     let timeout = self.table.leader_wait_timeout;
-                    if first_failure.get_or_insert(started).elapsed() >= timeout {
+                    let (since, allowed) = match self.has_abandoned_search {
+                        true => (Instant::now(), LATE_SEARCHES_MAX),
+                        false => (started, 0),
+                    };
+                    if first_failure.get_or_insert(since).elapsed() >= timeout {
                         late_failures += 1;
                     }
-                    let allowed = if self.has_abandoned_search { LATE_SEARCHES_MAX } else { 0 };
                     let is_late = late_failures > allowed;
                     if is_late || self.table.node.is_stopping() || !(self.is_wanted)() {
                         return Err(NO_LEADER);
