@@ -2,7 +2,6 @@
 //! in the drafts at once, and its writes become part of the plan.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use squall_api::partitions::GroupId;
 use squall_kvserver_core::command::{
@@ -18,10 +17,6 @@ use super::plan::Plan;
 use super::spread::spread;
 use crate::node::request::Request;
 use crate::node::routing::stages::SCRIPT_TIME_MAX;
-
-/// Only a later trial can be killed. Steps do not bound the first, since each call is a round trip.
-/// By default, Redis also accepts a `KILL` after this time.
-const FIRST_TRIAL_TIME_MAX: Duration = Duration::from_secs(5);
 
 const TOO_SLOW: Frame = Frame::error(
     "ERR the script has run for 30 s across partitions, and nothing was written; let it do less at \
@@ -50,7 +45,6 @@ struct Script<'s, 'd, 'a, 'r> {
     drafts: &'s mut Drafts<'d, 'a>,
     request: &'s Request,
     setup: &'s Setup,
-    started: Instant,
     has_read_keys: bool,
     /// Why a call has had no reply.
     halt: Option<Halt>,
@@ -66,8 +60,7 @@ pub(super) fn add_script(
 ) -> Result<(), Halt> {
     let table = drafts.driver.table;
     table.stages.lend(setup.hash_key, |stage| {
-        let started = Instant::now();
-        Script { plan, drafts, request, setup, started, has_read_keys: false, halt: None }
+        Script { plan, drafts, request, setup, has_read_keys: false, halt: None }
             .perform(stage, command)
     })
 }
@@ -112,7 +105,7 @@ impl Script<'_, '_, '_, '_> {
             calls: vec![script.clone()],
             caller: request.caller.clone(),
             waiting: request.waiting.clone(),
-            trial_steps: self.trial_steps(),
+            trial_steps: request.trial_steps.filter(|_| !request.calls[0].is_transaction()),
             ..*request
         });
         // The root has no keys, so this is all that the user has.
@@ -120,24 +113,10 @@ impl Script<'_, '_, '_, '_> {
         Arc::unwrap_or_clone(batch)
     }
 
-    /// In `MULTI`, a script has no trials.
-    fn trial_steps(&self) -> Option<u64> {
-        let request = &self.request.batch;
-        request.trial_steps.filter(|_| !request.calls[0].is_transaction())
-    }
-
-    /// No replica repeats this run, so it may end at any call.
-    fn must_end_trial(&self) -> bool {
-        match self.trial_steps() {
-            Some(Batch::FIRST_TRIAL_STEPS) => self.started.elapsed() >= FIRST_TRIAL_TIME_MAX,
-            Some(_) => self.drafts.driver.must_stop_script(),
-            None => false,
-        }
-    }
-
     fn reply_to(&mut self, command: (u8, &Call), protocol: Protocol) -> Result<Frame, Halt> {
         let (database, call) = command;
-        if self.must_end_trial() {
+        // No replica repeats this trial, so it may end at any call.
+        if self.drafts.driver.must_stop_script() {
             return Err(Halt::Stop(Stop::Postponed));
         }
         if self.request.is_read() && !call.is_query() {
