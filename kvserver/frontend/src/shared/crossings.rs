@@ -3,7 +3,7 @@
 
 use std::slice;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicU16, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64};
 use std::time::Instant;
 
 use squall_api::partitions::{self, DATABASES, DatabaseSet};
@@ -23,9 +23,33 @@ struct OfDatabase {
 #[derive(Default)]
 struct Tally {
     count: AtomicU64,
-    /// Of the latest one: the seconds since the epoch, and the number of its command.
-    latest_seconds: AtomicU64,
-    latest_command: AtomicU16,
+    latest: Sighting,
+    /// The latest one that is [`Refused::Always`].
+    latest_lasting: Sighting,
+}
+
+#[derive(Default)]
+struct Sighting {
+    has_occurred: AtomicBool,
+    /// Since the epoch.
+    seconds: AtomicU64,
+    command_number: AtomicU16,
+}
+
+/// For how long a divided database would refuse a command.
+#[derive(Clone, Copy, PartialEq)]
+enum Refused {
+    Always,
+    /// Until the cluster has the feature level of transactions across partitions.
+    UntilUpgrade,
+}
+
+impl Sighting {
+    fn record(&self, seconds: u64, command: &Spec) {
+        self.seconds.store(seconds, Relaxed);
+        self.command_number.store(command.number, Relaxed);
+        self.has_occurred.store(true, Relaxed);
+    }
 }
 
 impl Crossings {
@@ -60,8 +84,10 @@ impl Crossings {
     fn count_together(&self, calls: &[Call], database: &mut u8, may_cross: &dyn Fn() -> bool) {
         let mut footprint = Footprint::default();
         calls.iter().for_each(|call| footprint.add(call, database));
-        if !(footprint.can_cross() && may_cross()) {
+        if !footprint.can_cross() {
             self.count(&footprint, calls[0].spec);
+        } else if !may_cross() {
+            self.count_as(Refused::UntilUpgrade, &footprint, calls[0].spec);
         }
     }
 
@@ -74,6 +100,10 @@ impl Crossings {
 
     /// Counts one command, if it crosses slots or databases.
     pub fn count(&self, footprint: &Footprint, command: &Spec) {
+        self.count_as(Refused::Always, footprint, command);
+    }
+
+    fn count_as(&self, refused: Refused, footprint: &Footprint, command: &Spec) {
         let affected =
             if footprint.changes_shared { DatabaseSet::ALL } else { footprint.databases };
         let is_within_slot = |first| footprint.slots != Slots::Several && !footprint.leaves(first);
@@ -84,18 +114,26 @@ impl Crossings {
             let OfDatabase { slots, databases } = &self.by_database[usize::from(database)];
             let tally = if footprint.leaves(database) { databases } else { slots };
             tally.count.fetch_add(1, Relaxed);
-            tally.latest_seconds.store(self.epoch.elapsed().as_secs(), Relaxed);
-            tally.latest_command.store(command.number, Relaxed);
+            let seconds = self.epoch.elapsed().as_secs();
+            tally.latest.record(seconds, command);
+            if refused == Refused::Always {
+                tally.latest_lasting.record(seconds, command);
+            }
         }
     }
 
     /// Returns the counts of the databases that have any.
     pub fn report(&self) -> Vec<partitions::Crossings> {
+        self.report_for(false)
+    }
+
+    /// As [`Self::report`]. Once requests `may_cross`, it names no command that works by now.
+    pub fn report_for(&self, may_cross: bool) -> Vec<partitions::Crossings> {
         let latest = |tally: &Tally| {
-            let spec = Spec::numbered(tally.latest_command.load(Relaxed).into())?;
-            let age =
-                self.epoch.elapsed().as_secs().saturating_sub(tally.latest_seconds.load(Relaxed));
-            (tally.count.load(Relaxed) > 0).then(|| (age, name_for_operators(spec).to_owned()))
+            let seen = if may_cross { &tally.latest_lasting } else { &tally.latest };
+            let spec = Spec::numbered(seen.command_number.load(Relaxed).into())?;
+            let age = self.epoch.elapsed().as_secs().saturating_sub(seen.seconds.load(Relaxed));
+            seen.has_occurred.load(Relaxed).then(|| (age, name_for_operators(spec).to_owned()))
         };
         let report = |(database, counts): (u8, &OfDatabase)| partitions::Crossings {
             database,
@@ -115,5 +153,23 @@ fn name_for_operators(spec: &Spec) -> &'static str {
         "transaction" => "exec",
         "version" => "watch",
         name => name,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn upgrade_leaves_only_the_commands_that_still_fail() {
+        let crossings = Crossings::new(Instant::now());
+        let latest = |may_cross| crossings.report_for(may_cross).remove(0).latest_of_slots;
+        let mget = [Call::of("mget", &["a".into(), "b".into()])];
+        crossings.count_each(&mget, 0, &|| false);
+        assert_eq!(latest(true), None);
+
+        crossings.count_whole(0, Spec::named(b"changes").unwrap());
+        crossings.count_each(&mget, 0, &|| false);
+        assert_eq!([false, true].map(|it| latest(it).unwrap().1), ["mget", "changes"]);
     }
 }

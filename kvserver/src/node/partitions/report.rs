@@ -71,7 +71,7 @@ impl Partitions {
             settings: self.settings_of_file(),
             vacated,
             replicas: self.table.replicas().filter_map(|replica| self.describe(&replica)).collect(),
-            crossings: self.node.front_state.crossings.report(),
+            crossings: self.node.front_state.crossings.report_for(self.table.may_cross()),
         }
     }
 
