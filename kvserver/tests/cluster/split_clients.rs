@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::thread;
 
 use serde_json::Value;
 use squall_client::{CacheOptions, CachingClient, IdSupply, KvClient};
@@ -343,5 +345,29 @@ fn lettuce_finds_a_replica_for_each_shard() {
         let plain = roles(client.run("CLIENT SETNAME app;CLUSTER NODES"));
         let of_lettuce = client.run("CLIENT SETNAME lettuce#ClusterTopologyRefresh;CLUSTER NODES");
         ([plain, roles(of_lettuce)] == [[3, 0], [3, 3]]).then_some(())
+    });
+}
+
+#[test]
+fn rust_client_reads_several_slots_during_the_first_split() {
+    let cluster = Cluster::start(&[]);
+    cluster.redis(1).run("MSET a 1 b 2");
+    let is_done = &AtomicBool::new(false);
+    thread::scope(|scope| {
+        for _ in 0..4 {
+            let client = KvClient::new(&cluster.config()).unwrap();
+            let read = move || {
+                client.execute(vec![vec!["MGET".into(), "a".into(), "b".into()]], true).unwrap()
+            };
+            let before = read();
+            scope.spawn(move || {
+                while !is_done.load(Relaxed) {
+                    assert_eq!(read(), before);
+                }
+            });
+        }
+        let split = scope.spawn(|| cluster.split("0", "4")).join();
+        is_done.store(true, Relaxed);
+        split.unwrap();
     });
 }
