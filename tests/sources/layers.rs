@@ -279,6 +279,15 @@ fn no_part_of_the_node_uses_one_above_it() {
     }
 }
 
+/// `squall-client` compiles these sources too, with a feature that the workspace never enables.
+#[test]
+fn kvctl_uses_the_server_only_in_its_main() {
+    for (user, paths) in Crate::read("kvserver/src/bin/kvctl/cli").imports {
+        let server = paths.iter().flatten().find(|name| name.starts_with("squall_kvserver"));
+        assert_eq!(server, None, "`{}` must use the trait `Server`", user.join("::"));
+    }
+}
+
 #[test]
 fn no_module_is_in_a_circle_with_a_sibling() {
     let mut circles = Vec::new();

@@ -1,12 +1,13 @@
 //! What `kvctl` needs of the server's crate: the command table, and the store for backups and
 //! imports.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Error, Result};
 use bytes::Bytes;
-use squall_api::partitions::Partition;
+use squall_api::partitions::{GroupId, LogEnd, LogNeeds, Partition};
 use squall_rdb::Format;
 
 use super::replayer::Replayer;
@@ -60,6 +61,18 @@ pub trait Server {
         _dir: &Path,
     ) -> Result<Option<RebuildState>> {
         anyhow::bail!("this program has no store to recover a partition in")
+    }
+    /// Returns the first entry that each log must drop, so that no transaction is torn. What the
+    /// logs need of the `complete` groups counts as present.
+    #[doc(hidden)]
+    fn retreats(
+        &self,
+        logs: &BTreeMap<GroupId, (LogEnd, LogNeeds)>,
+        _complete: BTreeSet<GroupId>,
+    ) -> Result<BTreeMap<GroupId, u64>> {
+        let are_independent = logs.values().all(|(_, own)| own.needs.is_empty());
+        anyhow::ensure!(are_independent, "this program has no store to compare logs with");
+        Ok(BTreeMap::new())
     }
     /// Verifies a backup.
     fn verify(&self, file: &Path) -> Result<Backup>;

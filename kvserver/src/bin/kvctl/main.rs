@@ -4,12 +4,13 @@
 
 mod cli;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::path::Path;
 
 use anyhow::{Error, Result};
 use bytes::Bytes;
-use squall_api::partitions::Partition;
+use squall_api::partitions::{GroupId, LogEnd, LogNeeds, Partition};
 use squall_client::admin_client::BackupProgress;
 use squall_client::config::ConfigFile;
 use squall_client::kvctl::replayer::Replayer;
@@ -72,6 +73,14 @@ impl kvctl::Server for Server {
         dir: &Path,
     ) -> Result<Option<RebuildState>> {
         Ok(backup::rebuild_state(admin, partition, source, dir)?)
+    }
+
+    fn retreats(
+        &self,
+        logs: &BTreeMap<GroupId, (LogEnd, LogNeeds)>,
+        complete: BTreeSet<GroupId>,
+    ) -> Result<BTreeMap<GroupId, u64>> {
+        Ok(squall_kvserver::cut::retreats_of_logs(logs, complete))
     }
 
     fn verify(&self, file: &Path) -> Result<Backup> {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::Result;
 use squall_api::partitions::{GroupId, LogEnd, Rewind, Takeover};
 use squall_client::AdminClient;
-use squall_kvserver::cut::retreats_of_logs;
+use squall_client::kvctl::Server;
 
 /// The logs that have parts of transactions which others lack.
 #[derive(Default)]
@@ -24,6 +24,7 @@ pub struct Cut {
 impl Cut {
     /// The groups that are `serving` cannot be rewound. None waits for those `without_copy`.
     pub fn find(
+        server: &dyn Server,
         admin: &mut AdminClient,
         survivors: &[u64],
         serving: &BTreeSet<GroupId>,
@@ -50,7 +51,7 @@ impl Cut {
                 keepers.insert(group, id);
                 all.retain(|_| !serving.contains(&group));
             }
-            retreats = retreats_of_logs(&logs, complete.clone());
+            retreats = server.retreats(&logs, complete.clone())?;
             let is_stuck = |it: &GroupId| serving.contains(it) || retreats[it] <= logs[it].1.floor;
             stuck = retreats.keys().copied().filter(is_stuck).collect();
         }

@@ -127,7 +127,7 @@ impl Takeover {
         self.check(&mut admin, &reports, &scene)?;
         let loss =
             (!scene.down.is_empty()).then(|| Loss::of(&mut admin, &reports, &scene)).transpose()?;
-        let mut cut = self.find_cut(&mut admin, &scene, &line)?;
+        let mut cut = self.find_cut(cluster, &mut admin, &scene, &line)?;
         if !self.dry_run {
             let no_copy = list(&scene.without_copy);
             ensure!(
@@ -195,12 +195,19 @@ impl Takeover {
     }
 
     /// Fails if transactions cannot stay whole, and the operator has not accepted that.
-    fn find_cut(&self, admin: &mut AdminClient, scene: &Scene, line: &Progress) -> Result<Cut> {
+    fn find_cut(
+        &self,
+        cluster: &Cluster,
+        admin: &mut AdminClient,
+        scene: &Scene,
+        line: &Progress,
+    ) -> Result<Cut> {
         if scene.down.iter().all(|group| group.is_root()) {
             return Ok(Cut::default());
         }
         line.show(format_args!("comparing the logs of the partitions"))?;
-        let cut = match Cut::find(admin, &scene.survivors, &scene.serving, &scene.without_copy) {
+        let Scene { survivors, serving, without_copy, .. } = scene;
+        let cut = match Cut::find(cluster.server, admin, survivors, serving, without_copy) {
             Err(error) if self.uneven => {
                 line.warn(format_args!("any partition may have parts of transactions: {error:#}"));
                 Cut::default()
@@ -231,7 +238,7 @@ impl Takeover {
                 return Ok(cut);
             }
             let takeover = fence(admin, survivors)?;
-            let found = self.find_cut(admin, scene, line)?;
+            let found = self.find_cut(cluster, admin, scene, line)?;
             reports = if self.uneven || found.rewinds.is_empty() {
                 let heirs = admin.take_over(takeover, survivors, down)?;
                 until_restarted(cluster, admin, survivors, line, |_, reports| {
