@@ -46,7 +46,7 @@ pub enum BroadcastRequest<'a> {
     Pause { mode: PauseMode, duration_ms: u64 },
     /// `CLIENT UNPAUSE`.
     Unpause,
-    /// Result: see [`Repeats::fetch`](super::Repeats::fetch).
+    /// Result: see `Repeats::fetch`.
     RepeatReply { digest: u64, node: u64 },
 }
 
