@@ -44,6 +44,9 @@ pub struct Call {
     pub args: Vec<Bytes>,
     /// Invariant: only a transaction has inner calls, and none of them is a transaction.
     pub inner: Vec<Call>,
+    /// Only `Batch::may_cross` may read it, because the log has one bit for a whole batch. It is
+    /// here because programs construct a `Batch` from its fields.
+    pub(crate) is_unconfined: bool,
 }
 
 impl Call {
@@ -58,7 +61,12 @@ impl Call {
     /// As [`Call::find`], after the lookup.
     #[inline]
     pub fn new(spec: &'static Spec, args: Vec<Bytes>) -> Parsed<Self> {
-        let call = Self { spec: spec.check_arity(args.len())?, args, inner: Vec::new() };
+        let call = Self {
+            spec: spec.check_arity(args.len())?,
+            args,
+            inner: Vec::new(),
+            is_unconfined: false,
+        };
         if call.is_transaction() {
             offload_if(call.args.len() >= LONG_COST, || transaction::unflatten(call))
         } else {
@@ -68,7 +76,12 @@ impl Call {
 
     /// As [`Call::find`], but the error is the reply when it runs.
     pub fn unchecked(args: Vec<Bytes>) -> Self {
-        Self::find(args.clone()).unwrap_or(Self { spec: &INVALID, args, inner: Vec::new() })
+        Self::find(args.clone()).unwrap_or(Self {
+            spec: &INVALID,
+            args,
+            inner: Vec::new(),
+            is_unconfined: false,
+        })
     }
 
     /// Builds a call that the node itself sends. `name` is as in the table, such as `config|set`.
@@ -80,7 +93,7 @@ impl Call {
     pub fn internal(command: Internal, rest: impl IntoIterator<Item = Bytes>) -> Self {
         let spec = command.spec();
         let args = core::iter::once(spec.name.into()).chain(rest).collect();
-        Self { spec, args, inner: Vec::new() }
+        Self { spec, args, inner: Vec::new(), is_unconfined: false }
     }
 
     #[inline]

@@ -194,7 +194,7 @@ impl<'a> Writer<'a> {
         self.tracks_reads = caller.is_some_and(|caller| caller.tracks_reads);
         self.observer = observer;
         self.trial_steps = batch.trial_steps;
-        self.may_cross = batch.may_cross;
+        self.may_cross = batch.may_cross();
     }
 
     /// Whether `call` names a script that another partition may have, so that its node must look.

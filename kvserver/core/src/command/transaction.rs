@@ -94,7 +94,7 @@ pub fn guarded(
         pairs.push((guard.key, guard.version));
     }
     let args = transaction(&pairs, Vec::new());
-    Ok(Call { spec: Spec::of(&args)?, args, inner })
+    Ok(Call { spec: Spec::of(&args)?, args, inner, is_unconfined: false })
 }
 
 /// Whether a transaction may have a [`Marker::InDatabase`].

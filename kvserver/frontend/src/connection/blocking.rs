@@ -35,7 +35,8 @@ impl Connection<'_> {
         let token = shared.blocked.insert(&self.client);
         let waiting = Waiting::Allowed { owner: shared.owner, token };
         let may_cross = call.may_cross() && self.may_cross();
-        let batch = Arc::new(Batch { waiting, may_cross, ..self.batch(vec![call.clone()]) });
+        let batch = Batch { waiting, ..self.batch(vec![call.clone()]) };
+        let batch = Arc::new(batch.with_may_cross(may_cross));
         let part = Part { batch: Arc::clone(&batch), kind: BatchKind::Write, route: None };
         let (reply, served) = match self.send_to_cluster(&part) {
             Ok(outcome) if outcome.stop == Some(Stop::Blocked) => {

@@ -58,11 +58,11 @@ impl Connection<'_> {
                 self.written_groups.push(group);
             }
         };
-        let has_strayed = write.may_cross && write.calls.iter().any(|it| routing.has_strayed(it));
+        let has_strayed = write.may_cross() && write.calls.iter().any(|it| routing.has_strayed(it));
         match own.filter(|_| !has_strayed) {
             Some(group) => note(group),
             None => {
-                let named = match write.may_cross && write.has(flag::LUA) {
+                let named = match write.may_cross() && write.has(flag::LUA) {
                     true => DatabaseSet::ALL,
                     false => Footprint::of(&write.calls, write.database).databases,
                 };

@@ -157,10 +157,10 @@ impl Connection<'_> {
     pub(super) fn pipelined_batch(&self, calls: Vec<Call>, has_scripts: bool) -> Batch {
         Batch {
             may_postpone: has_scripts || calls.len() > 1,
-            may_cross: has_scripts && self.may_cross(),
             trial_steps: has_scripts.then_some(Batch::FIRST_TRIAL_STEPS),
             ..self.batch(calls)
         }
+        .with_may_cross(has_scripts && self.may_cross())
     }
 
     /// Keeps the allocations of a batch that has ended. Hundreds of connections would otherwise

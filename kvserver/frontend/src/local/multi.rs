@@ -9,7 +9,7 @@ use bytes::Bytes;
 use squall_kvserver_core::command::budget::{REPLIES_TOO_LARGE, reply_bytes};
 use squall_kvserver_core::command::prelude::{Outcome, Parsed, database_index, ensure};
 use squall_kvserver_core::command::{
-    Batch, Call, Guard, LONG_COST, Local, REPEATED_BYTES_MAX, flag, guarded,
+    Call, Guard, LONG_COST, Local, REPEATED_BYTES_MAX, flag, guarded,
 };
 use squall_kvserver_core::host::{offload_if, paced};
 use squall_resp::Frame;
@@ -299,7 +299,7 @@ fn run_guarded(
     });
     let transaction = offload_if(guards.len() >= LONG_COST, || guarded(database, guards, calls))?;
     let may_cross = transaction.has(flag::LUA) && connection.may_cross();
-    let batch = Arc::new(Batch { may_cross, ..connection.batch(vec![transaction]) });
+    let batch = Arc::new(connection.batch(vec![transaction]).with_may_cross(may_cross));
     let mut replies = match connection.execute_all(&batch)?.remove(0) {
         Frame::Array(replies) => replies,
         Frame::Nil => return Ok(None),

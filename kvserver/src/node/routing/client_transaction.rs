@@ -60,7 +60,7 @@ fn as_transaction(request: &Request) -> Option<Request> {
         calls => guarded(request.batch.database, iter::empty(), calls.to_vec()).ok()?,
     };
     let calls = vec![transaction];
-    let batch = Batch { calls, may_cross: true, has_sought_scripts: true, ..Batch::default() };
+    let batch = Batch { calls, has_sought_scripts: true, ..Batch::default() }.with_may_cross(true);
     Some(Request { session: None, ..request.with_batch(batch) })
 }
 

@@ -101,7 +101,7 @@ impl Dispatcher {
         let batch = &part.request.batch;
         Ok(match self.table.send(&part, &mut Numbering::Earlier, &|| true)? {
             Sent::Done(executed) => executed.outcome,
-            Sent::NeedsRouting if batch.may_cross && self.table.may_cross() => {
+            Sent::NeedsRouting if batch.may_cross() && self.table.may_cross() => {
                 BatchOutcome::complete(vec![batch.calls[0].scattered()])
             }
             Sent::NeedsRouting => refusal(&Footprint::of(&batch.calls, batch.database), batch),

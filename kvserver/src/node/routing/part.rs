@@ -48,7 +48,7 @@ impl Part {
             Successor::OfKeys => match routes.target(batch) {
                 Target::One(group) => Heir::Whole(routes.route_to(group)),
                 Target::Refused(footprint)
-                    if (batch.may_cross || batch.calls[0].puts_back_several())
+                    if (batch.may_cross() || batch.calls[0].puts_back_several())
                         && routes.group_with_all(&footprint).is_some() =>
                 {
                     Heir::Whole(routes.route_of(footprint.first_place(batch.database)))

@@ -52,7 +52,7 @@ impl Dispatcher {
             call.inner.iter_mut().for_each(|inner| insert_text(inner, &texts));
             insert_text(call, &texts);
         }
-        Ok(request.with_batch(batch))
+        Ok(request.with_batch(batch.with_may_cross(request.batch.may_cross())))
     }
 
     /// Reads a script's text from all partitions, linearizably, until one has it.

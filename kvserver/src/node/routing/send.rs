@@ -160,6 +160,7 @@ impl<'a> InProgress<'a> {
 fn placeholders(batch: &Batch) -> Batch {
     let calls = vec![Call::placeholder(); batch.calls.len()];
     Batch { calls, caller: None, waiting: batch.waiting.clone(), ..*batch }
+        .with_may_cross(batch.may_cross())
 }
 
 impl RoutingTable {
@@ -194,7 +195,7 @@ impl RoutingTable {
             progress.has_pooled_session = true;
             progress.take_number(group, connection);
         }
-        if part.request.batch.may_cross {
+        if part.request.batch.may_cross() {
             self.fit_to_level(&mut progress.request);
         }
         let begun = group.begin(&progress.request);
@@ -245,7 +246,7 @@ impl RoutingTable {
     ) -> SendResult {
         let last_attempt = loop {
             let group = self.of(progress.route.group);
-            if part.request.batch.may_cross {
+            if part.request.batch.may_cross() {
                 self.fit_to_level(&mut progress.request);
             }
             let failed = progress.failed.take();
@@ -335,8 +336,8 @@ impl RoutingTable {
     #[inline(never)]
     fn fit_to_level(&self, request: &mut Request) {
         let may_cross = self.may_cross();
-        if request.batch.may_cross != may_cross {
-            Arc::make_mut(&mut request.batch).may_cross = may_cross;
+        if request.batch.may_cross() != may_cross {
+            Arc::make_mut(&mut request.batch).set_may_cross(may_cross);
         }
     }
 
@@ -424,7 +425,7 @@ impl RoutingTable {
     #[cold]
     fn heir(&self, part: &Part, stale: Route) -> Heir {
         let mut part = Part { request: part.request.clone(), ..*part };
-        if part.request.batch.may_cross {
+        if part.request.batch.may_cross() {
             self.fit_to_level(&mut part.request);
         }
         part.heir(&self.of(stale.group).partition, self.routes())

@@ -150,7 +150,7 @@ impl Participant {
         let is_exempt = |call| Settlement::of(call).is_some() || call.is_internal(Internal::Listen);
         batch.calls.iter().filter(|call| !is_exempt(call)).any(|call| {
             // A script is undone when it meets a lock, but not always the commands before it.
-            (call.inner.iter().any(Call::runs_script) && !batch.may_cross)
+            (call.inner.iter().any(Call::runs_script) && !batch.may_cross())
                 || (call.runs_script() && !can_stop_later)
                 || self.locks().stop_in(call, mode_of(call), &mut database)
         })

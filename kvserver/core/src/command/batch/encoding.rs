@@ -69,7 +69,7 @@ impl Batch {
         if self.caller.is_some() {
             flags |= HAS_CALLER;
         }
-        if self.may_cross {
+        if self.may_cross() {
             flags |= MAY_CROSS;
         }
         if self.has_sought_scripts {
@@ -90,9 +90,10 @@ impl Batch {
 
     /// As [`Self::take`], in the memory of the `calls` of an earlier batch.
     pub(crate) fn take_into(mut calls: Vec<Call>, whole: &Bytes, rest: &mut &[u8]) -> Option<Self> {
+        let &[_database, flags] = rest.first_chunk()?;
         let head = Self::take_head(rest)?;
         take_calls(&mut calls, whole, rest, Within::Batch)?;
-        Some(Self { calls, ..head })
+        Some(Self { calls, ..head }.with_may_cross(flags & MAY_CROSS != 0))
     }
 
     /// Takes what precedes the calls.
@@ -117,7 +118,6 @@ impl Batch {
             trial_steps: may_postpone.then_some(trial_steps),
             is_untouching: false,
             has_sought_scripts: flags & HAS_SOUGHT_SCRIPTS != 0,
-            may_cross: flags & MAY_CROSS != 0,
             calls: Vec::new(),
         })
     }
@@ -228,7 +228,7 @@ fn take_calls(
     for position in 0..count {
         let spec = Spec::numbered(take_varint(rest)?)?;
         if position == calls.len() {
-            calls.push(Call { spec, args: Vec::new(), inner: Vec::new() });
+            calls.push(Call { spec, args: Vec::new(), inner: Vec::new(), is_unconfined: false });
         }
         let call = &mut calls[position];
         call.spec = spec;
@@ -280,7 +280,8 @@ mod tests {
         let set = Call::of("set", &["k".into(), "v".into(), "nx".into()]);
         let args = vec![Bytes::new(); Call::TRANSACTION_ARGS_MIN];
         let spec = crate::command::Spec::numbered(44).unwrap();
-        let mut transaction = Call { spec, args, inner: vec![set.clone(), get.clone()] };
+        let mut transaction =
+            Call { spec, args, inner: vec![set.clone(), get.clone()], is_unconfined: true };
         transaction.args[0] = spec.word.into();
         let lists = [vec![transaction, set.clone()], vec![get.clone()], vec![set, get], Vec::new()];
         for (earlier, calls) in lists.iter().flat_map(|it| lists.iter().map(move |next| (it, next)))

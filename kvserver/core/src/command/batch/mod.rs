@@ -73,9 +73,6 @@ pub struct Batch {
     /// The node has searched the other partitions for the scripts that this one lacks; see
     /// [`Stop::UnknownScript`](crate::state_machine::Stop::UnknownScript).
     pub has_sought_scripts: bool,
-    /// Its scripts and waits may use any slots. Its node continues those that leave the partition.
-    /// Below feature level 7 the node clears it in what it sends.
-    pub may_cross: bool,
     pub calls: Vec<Call>,
 }
 
@@ -107,9 +104,33 @@ impl Batch {
         self.calls.iter().any(|call| call.has(flags))
     }
 
+    /// Whether its scripts and waits may use any slots. Its node continues those that leave the
+    /// partition. Below feature level 7 the node clears this in what it sends.
+    ///
+    /// The calls carry it, so it also holds for any other batch that gets one of them.
+    #[doc(hidden)]
+    #[inline]
+    pub fn may_cross(&self) -> bool {
+        self.calls.iter().any(|call| call.is_unconfined)
+    }
+
+    #[doc(hidden)]
+    #[inline]
+    pub fn set_may_cross(&mut self, may_cross: bool) {
+        self.calls.iter_mut().for_each(|call| call.is_unconfined = may_cross);
+    }
+
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub fn with_may_cross(mut self, may_cross: bool) -> Self {
+        self.set_may_cross(may_cross);
+        self
+    }
+
     /// Returns the lowest feature level at which all members understand it.
     pub fn level(&self) -> u32 {
-        let of_head = if self.may_cross {
+        let of_head = if self.may_cross() {
             CROSS_PARTITION
         } else if self.caller.is_some() {
             USERS

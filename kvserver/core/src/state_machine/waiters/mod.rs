@@ -218,7 +218,8 @@ impl Waiters {
         let calls = vec![Call::unchecked(wait.args)];
         let waiter = Waiter {
             request,
-            batch: Batch { calls, caller, waiting: batch.waiting.clone(), ..*batch },
+            batch: Batch { calls, caller, waiting: batch.waiting.clone(), ..*batch }
+                .with_may_cross(batch.may_cross()),
             keys: wait.keys,
             type_number: wait.value_type as u8,
             // The entry's time was rounded down, and a wait must not end early.
@@ -304,11 +305,11 @@ impl Waiters {
         for ticket in paced(Vec::from_iter(self.all.keys().copied())) {
             let batch = &self.all[&ticket].batch;
             let footprint = Footprint::of(&batch.calls, batch.database);
-            let fits = if batch.may_cross { Footprint::lies_in } else { Footprint::fits };
+            let fits = if batch.may_cross() { Footprint::lies_in } else { Footprint::fits };
             match children.iter().position(|child| fits(&footprint, child)) {
                 Some(_) if planted(Bug::WaitersLostInSplit) => drop(self.remove(ticket)),
                 Some(child) => divided[child].push(self.remove(ticket)),
-                None if batch.may_cross => {
+                None if batch.may_cross() => {
                     self.finish(ticket, batch.calls[0].scattered(), sessions, now_ms)
                 }
                 None => self.finish(ticket, footprint.refusal(), sessions, now_ms),

@@ -33,7 +33,7 @@ pub(super) struct Found {
 
 impl Found {
     pub fn of(request: &Batch) -> Self {
-        let declared = request.may_cross.then(|| Claim::of(&request.calls, request.database));
+        let declared = request.may_cross().then(|| Claim::of(&request.calls, request.database));
         let keys = declared.map(|claim| claim.keys.keys).unwrap_or_default();
         Self {
             declared_keys: keys.len(),

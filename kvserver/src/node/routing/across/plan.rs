@@ -272,7 +272,9 @@ impl<'a> Plan<'a> {
         let Batch { ref caller, database, protocol, is_untouching, .. } = *self.request;
         self.pieces.iter().map(move |(group, piece)| {
             let (caller, calls) = (caller.clone(), with_selects(&piece.calls, database));
-            (*group, Batch { caller, database, protocol, is_untouching, calls, ..Batch::default() })
+            let batch =
+                Batch { caller, database, protocol, is_untouching, calls, ..Batch::default() };
+            (*group, batch.with_may_cross(false))
         })
     }
 

@@ -110,7 +110,7 @@ impl Script<'_, '_, '_, '_> {
         });
         // The root has no keys, so this is all that the user has.
         self.drafts.driver.table.root_handle().add_bytes_elsewhere(&mut batch);
-        Arc::unwrap_or_clone(batch)
+        Arc::unwrap_or_clone(batch).with_may_cross(request.may_cross())
     }
 
     fn reply_to(&mut self, command: (u8, &Call), protocol: Protocol) -> Result<Frame, Halt> {

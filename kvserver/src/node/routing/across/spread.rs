@@ -73,7 +73,7 @@ pub(super) fn spread(routes: &Routes, (database, call): (u8, &Call)) -> Option<S
 
 pub(super) fn is_possible(routes: &Routes, request: &Batch) -> bool {
     let waits = request.waiting != Waiting::Never && !request.calls[0].is_transaction();
-    (request.may_cross || !(waits || request.has(flag::LUA)))
+    (request.may_cross() || !(waits || request.has(flag::LUA)))
         && commands_of(request).all(|it| spread(routes, it).is_some())
 }
 
