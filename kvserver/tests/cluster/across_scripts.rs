@@ -128,6 +128,20 @@ fn users_and_limits_apply_to_each_call() {
 }
 
 #[test]
+fn script_crosses_in_a_pipeline_that_lacks_memory() {
+    let cluster = start();
+    let redis = &mut cluster.redis(1);
+    let delete = script("return r('del', ARGV[1])", "a");
+    // A script shares a batch once its node has seen it stay in its partition.
+    assert_eq!(redis.run(&format!("SET b 1;{delete} a;SET a 1")), "OK, 0, OK");
+    redis.run("CONFIG SET maxmemory 1");
+    eventually("the limit holds", || redis.run("SET a 1").starts_with("OOM").then_some(()));
+    let replies = redis.run(&format!("SET a 2;{delete} b"));
+    assert!(replies.starts_with("OOM") && replies.ends_with(", 1"), "{replies}");
+    assert_eq!(redis.run("MGET a b"), "[1 nil]");
+}
+
+#[test]
 fn endless_script_can_be_killed() {
     let cluster = start();
     let (redis, admin) = (&mut cluster.redis(1), &mut cluster.redis(1));
