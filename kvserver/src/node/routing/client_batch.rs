@@ -7,7 +7,7 @@
 //! calls between two attempts.
 
 use squall_api::SessionError;
-use squall_api::partitions::{DatabaseSet, Partition};
+use squall_api::partitions::{DatabaseSet, GroupId, Partition};
 use squall_client::execute::ExecuteFailure;
 use squall_kvserver_core::command::{Batch, Call, Footprint, Reach, SEVERAL_REVISIONS};
 use squall_kvserver_core::state_machine::BatchOutcome;
@@ -45,7 +45,7 @@ impl<'a> Steps<'a> {
 
     /// Returns the target of the call that reaches furthest.
     fn widest(&self, routes: &Routes) -> Option<Target> {
-        let targets = self.0.iter().map(|(call, index)| routes.target_of_call(call, *index));
+        let targets = self.0.iter().map(|(call, index)| target(routes, call, *index));
         targets.max_by_key(|it| (matches!(it, Target::Refused(_)), matches!(it, Target::Each(..))))
     }
 
@@ -181,19 +181,36 @@ enum Role {
     None,
 }
 
+fn group_of_first_key(routes: &Routes, call: &Call, footprint: &Footprint) -> Option<GroupId> {
+    let key = call.inner.iter().chain([call]).flat_map(Call::keys).next()?;
+    Some(routes.group_of_key(footprint.databases.first()?, key))
+}
+
+/// As [`Routes::target_of_call`], but never a parent that has passed the call's first key to a
+/// child. A part for that parent goes on only to its remaining children, which would skip the call.
+fn target(routes: &Routes, call: &Call, database: u8) -> Target {
+    let target = routes.target_of_call(call, database);
+    if let Target::One(group) = target
+        && call.may_cross()
+    {
+        let footprint = Footprint::of([call], database);
+        if group_of_first_key(routes, call, &footprint).is_some_and(|first| first != group) {
+            return Target::Refused(footprint);
+        }
+    }
+    target
+}
+
 fn role(routes: &Routes, partition: &Partition, (call, database): (&Call, u8)) -> Role {
     let has_any = |databases: DatabaseSet| {
         databases.iter().any(|index| partition.scope.databases().includes(DatabaseSet::of(index)))
     };
     // The call needs that partition anyway.
     let keeper = |footprint: &Footprint| {
-        let first_key = call.inner.iter().chain([call]).flat_map(Call::keys).next();
-        match footprint.databases.first().zip(first_key) {
-            Some((database, key)) => routes.group_of_key(database, key),
-            None => routes.home(footprint, database).group,
-        }
+        group_of_first_key(routes, call, footprint)
+            .unwrap_or(routes.home(footprint, database).group)
     };
-    match routes.target_of_call(call, database) {
+    match target(routes, call, database) {
         _ if call.spec.action.reach == Reach::Select => Role::Runs,
         // Each group compares its own replicas.
         _ if call.spec.action.reach == Reach::Group => Role::Runs,
@@ -348,4 +365,27 @@ fn take_replies(parts: &mut [Replies], at: usize) -> Vec<Frame> {
         }
     }
     replies
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::routing::routes::tests::{after_split, children, pipeline};
+
+    #[test]
+    fn call_reaches_one_child_whichever_starts_first() {
+        let last = after_split();
+        for line in ["MSET a 1 b 1", "MSET b 1 a 1", "MSET a 1 d 1", "SET a 1", "MOVE a 1"] {
+            let batch = pipeline(line);
+            let steps = Steps::of(&batch);
+            for child in children() {
+                let early = Routes::new(1, &[Partition::UNSPLIT, child]);
+                let parts = [Partition::UNSPLIT, child].into_iter();
+                let parts = parts.filter(|it| steps.concern(&early, it));
+                let heirs = parts.flat_map(|it| last.heirs(it.group, &early));
+                let reached = heirs.filter(|it| steps.concern(&last, it));
+                assert_eq!(reached.count(), 1, "{line}, after {child:?}");
+            }
+        }
+    }
 }

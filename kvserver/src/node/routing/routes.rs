@@ -276,7 +276,7 @@ pub(super) mod tests {
     use super::*;
 
     /// Database 0 has groups 2 and 3, and the others group 1.
-    fn children() -> Vec<Partition> {
+    pub fn children() -> Vec<Partition> {
         PartitionMap::default().plan(0, 2).unwrap().splits.remove(0).children
     }
 
