@@ -187,7 +187,7 @@ fn group_of_first_key(routes: &Routes, call: &Call, footprint: &Footprint) -> Op
 }
 
 /// As [`Routes::target_of_call`], but never a parent that has passed the call's first key to a
-/// child. A part for that parent goes on only to its remaining children, which would skip the call.
+/// child. A part for that parent reaches only its remaining children, which would skip the call.
 fn target(routes: &Routes, call: &Call, database: u8) -> Target {
     let target = routes.target_of_call(call, database);
     if let Target::One(group) = target
