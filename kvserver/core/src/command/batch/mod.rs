@@ -107,7 +107,7 @@ impl Batch {
     /// Whether its scripts and waits may use any slots. Its node continues those that leave the
     /// partition. Below feature level 7 the node clears this in what it sends.
     ///
-    /// The calls carry it, so it also holds for any other batch that gets one of them.
+    /// The calls carry it into any other batch, unless a transaction wraps them.
     #[doc(hidden)]
     #[inline]
     pub fn may_cross(&self) -> bool {
