@@ -53,6 +53,12 @@ impl Call {
     /// A transaction has its name and the number of its guards.
     pub(super) const TRANSACTION_ARGS_MIN: usize = 2;
 
+    /// Builds a call without inner calls, and checks nothing.
+    #[inline]
+    pub(crate) fn plain(spec: &'static Spec, args: Vec<Bytes>) -> Self {
+        Self { spec, args, inner: Vec::new(), is_unconfined: false }
+    }
+
     /// Looks up the command of a request, and checks its arity.
     pub fn find(args: Vec<Bytes>) -> Parsed<Self> {
         Self::new(Spec::of(&args)?, args)
@@ -61,12 +67,7 @@ impl Call {
     /// As [`Call::find`], after the lookup.
     #[inline]
     pub fn new(spec: &'static Spec, args: Vec<Bytes>) -> Parsed<Self> {
-        let call = Self {
-            spec: spec.check_arity(args.len())?,
-            args,
-            inner: Vec::new(),
-            is_unconfined: false,
-        };
+        let call = Self::plain(spec.check_arity(args.len())?, args);
         if call.is_transaction() {
             offload_if(call.args.len() >= LONG_COST, || transaction::unflatten(call))
         } else {
@@ -76,12 +77,7 @@ impl Call {
 
     /// As [`Call::find`], but the error is the reply when it runs.
     pub fn unchecked(args: Vec<Bytes>) -> Self {
-        Self::find(args.clone()).unwrap_or(Self {
-            spec: &INVALID,
-            args,
-            inner: Vec::new(),
-            is_unconfined: false,
-        })
+        Self::find(args.clone()).unwrap_or(Self::plain(&INVALID, args))
     }
 
     /// Builds a call that the node itself sends. `name` is as in the table, such as `config|set`.
@@ -92,8 +88,7 @@ impl Call {
     /// Builds a call that no client can send. Its arguments must be complete before it runs.
     pub fn internal(command: Internal, rest: impl IntoIterator<Item = Bytes>) -> Self {
         let spec = command.spec();
-        let args = core::iter::once(spec.name.into()).chain(rest).collect();
-        Self { spec, args, inner: Vec::new(), is_unconfined: false }
+        Self::plain(spec, core::iter::once(spec.name.into()).chain(rest).collect())
     }
 
     #[inline]

@@ -127,7 +127,7 @@ impl Call {
         if first > 1 {
             args[first - 1] = kept.len().to_string().into();
         }
-        Call { spec: self.spec, args, inner: Vec::new(), is_unconfined: false }
+        Call::plain(self.spec, args)
     }
 }
 
@@ -195,7 +195,7 @@ impl<Error: From<Frame>> Replacing<'_, '_, Error> {
 
     /// Returns the same command with other arguments.
     fn with_args(&self, parts: &[&[Bytes]]) -> Call {
-        Call { spec: self.call.spec, args: parts.concat(), inner: Vec::new(), is_unconfined: false }
+        Call::plain(self.call.spec, parts.concat())
     }
 
     fn move_element(&mut self) -> Result<Replacement, Error> {

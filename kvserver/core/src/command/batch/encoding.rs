@@ -228,7 +228,7 @@ fn take_calls(
     for position in 0..count {
         let spec = Spec::numbered(take_varint(rest)?)?;
         if position == calls.len() {
-            calls.push(Call { spec, args: Vec::new(), inner: Vec::new(), is_unconfined: false });
+            calls.push(Call::plain(spec, Vec::new()));
         }
         let call = &mut calls[position];
         call.spec = spec;

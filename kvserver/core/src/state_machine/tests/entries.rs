@@ -231,7 +231,7 @@ fn a_damaged_snapshot_is_refused() {
 fn faulty(action: Action) -> Call {
     let ping = Spec::named(b"ping").unwrap();
     let spec = Box::leak(Box::new(Spec { name: "faulty", action, ..*ping }));
-    Call { spec, args: vec!["faulty".into()], inner: Vec::new(), is_unconfined: false }
+    Call::plain(spec, vec!["faulty".into()])
 }
 
 #[test]
