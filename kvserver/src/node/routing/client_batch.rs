@@ -7,7 +7,7 @@
 //! calls between two attempts.
 
 use squall_api::SessionError;
-use squall_api::partitions::{DatabaseSet, GroupId, Partition};
+use squall_api::partitions::{DatabaseSet, Partition};
 use squall_client::execute::ExecuteFailure;
 use squall_kvserver_core::command::{Batch, Call, Footprint, Reach, SEVERAL_REVISIONS};
 use squall_kvserver_core::state_machine::BatchOutcome;
@@ -45,7 +45,7 @@ impl<'a> Steps<'a> {
 
     /// Returns the target of the call that reaches furthest.
     fn widest(&self, routes: &Routes) -> Option<Target> {
-        let targets = self.0.iter().map(|(call, index)| target(routes, call, *index));
+        let targets = self.0.iter().map(|(call, index)| routes.target_of_call(call, *index));
         targets.max_by_key(|it| (matches!(it, Target::Refused(_)), matches!(it, Target::Each(..))))
     }
 
@@ -133,6 +133,7 @@ impl Scatter for ClientBatch<'_> {
     fn request_for(&self, routes: &Routes, partition: &Partition) -> Option<Request> {
         // When a lost partition returns, it refuses the session, and the client opens another.
         let is_skipped = self.request.opens_session()
+            && !routes.is_parent(partition)
             && self.dispatcher.table.of(partition.group).leader_loss().is_some()
             && self.dispatcher.table.nearest().has_leader();
         let batch = || match self.is_transaction(routes) {
@@ -173,32 +174,12 @@ fn signature(partition: &Partition) -> Call {
 }
 
 /// What a partition does with a call.
-#[derive(PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq)]
 enum Role {
     Runs,
     /// No partition can run it now, but an earlier attempt may have run before a split.
     MayHaveReply,
     None,
-}
-
-fn group_of_first_key(routes: &Routes, call: &Call, footprint: &Footprint) -> Option<GroupId> {
-    let key = call.inner.iter().chain([call]).flat_map(Call::keys).next()?;
-    Some(routes.group_of_key(footprint.databases.first()?, key))
-}
-
-/// As [`Routes::target_of_call`], but never a parent that has passed the call's first key to a
-/// child. A part for that parent reaches only its remaining children, which would skip the call.
-fn target(routes: &Routes, call: &Call, database: u8) -> Target {
-    let target = routes.target_of_call(call, database);
-    if let Target::One(group) = target
-        && call.may_cross()
-    {
-        let footprint = Footprint::of([call], database);
-        if group_of_first_key(routes, call, &footprint).is_some_and(|first| first != group) {
-            return Target::Refused(footprint);
-        }
-    }
-    target
 }
 
 fn role(routes: &Routes, partition: &Partition, (call, database): (&Call, u8)) -> Role {
@@ -207,10 +188,13 @@ fn role(routes: &Routes, partition: &Partition, (call, database): (&Call, u8)) -
     };
     // The call needs that partition anyway.
     let keeper = |footprint: &Footprint| {
-        group_of_first_key(routes, call, footprint)
-            .unwrap_or(routes.home(footprint, database).group)
+        let first_key = call.inner.iter().chain([call]).flat_map(Call::keys).next();
+        match footprint.databases.first().zip(first_key) {
+            Some((database, key)) => routes.group_of_key(database, key),
+            None => routes.home(footprint, database).group,
+        }
     };
-    match target(routes, call, database) {
+    match routes.target_of_call(call, database) {
         _ if call.spec.action.reach == Reach::Select => Role::Runs,
         // Each group compares its own replicas.
         _ if call.spec.action.reach == Reach::Group => Role::Runs,
@@ -238,9 +222,6 @@ impl Dispatcher {
             return Err(NO_LEADER);
         }
         self.wait_for_first_split(request.received, ALWAYS)?;
-        if request.opens_session() {
-            self.wait_for_all_children(request);
-        }
         let request = match request.batch.all_calls().any(|call| call.script_digest().is_some()) {
             true => &self.with_sought_scripts(request, ALWAYS)?,
             false => request,
@@ -306,19 +287,6 @@ impl Dispatcher {
         Ok(BatchOutcome::complete(replies))
     }
 
-    /// A parent that has split still opens a session, which its missing children would never get.
-    fn wait_for_all_children(&self, request: &Request) {
-        loop {
-            let routes = self.table.routes();
-            let has_parent = routes.groups().any(|group| self.table.of(group).has_children());
-            if !has_parent
-                || !self.table.wait_for_routes(routes.version(), request.received, ALWAYS)
-            {
-                return;
-            }
-        }
-    }
-
     /// Fails if a partition has forgotten the session, before any other runs its part of a write.
     /// It sends a placeholder with the number of the previous request, which has ended.
     fn check_sessions(&self, request: &Request, steps: &Steps) -> Result<(), ExecuteFailure> {
@@ -372,20 +340,42 @@ mod tests {
     use super::*;
     use crate::node::routing::routes::tests::{after_split, children, pipeline};
 
+    /// Returns the partitions that get a part, each with its calls.
+    fn division(steps: &Steps, routes: &Routes) -> Vec<(Partition, Vec<Role>)> {
+        let all = [Partition::UNSPLIT].into_iter().chain(children());
+        let serving = all.filter(|it| routes.groups().any(|group| group == it.group));
+        let roles = |it: &Partition| steps.0.iter().map(|step| role(routes, it, *step)).collect();
+        serving.filter(|it| steps.concern(routes, it)).map(|it| (it, roles(&it))).collect()
+    }
+
+    /// `scatter` sends nothing while a request concerns a parent.
     #[test]
-    fn call_reaches_one_child_whichever_starts_first() {
-        let last = after_split();
-        for line in ["MSET a 1 b 1", "MSET b 1 a 1", "MSET a 1 d 1", "SET a 1", "MOVE a 1"] {
-            let batch = pipeline(line);
+    fn batch_waits_for_the_missing_children_or_is_divided_as_with_all() {
+        let (last, mut sent) = (after_split(), 0);
+        for lines in [
+            "MSET a 1 b 1",
+            "MSET b 1 a 1",
+            "MSET a 1 d 1",
+            "SET a 1",
+            "MOVE a 1",
+            "FLUSHDB",
+            "DBSIZE",
+            "SET a 1; MSET b 1 c 1",
+            "SELECT 1; SET x 1; SELECT 0; MSET b 1 c 1",
+        ] {
+            let batch = pipeline(lines);
             let steps = Steps::of(&batch);
-            for child in children() {
-                let early = Routes::new(1, &[Partition::UNSPLIT, child]);
-                let parts = [Partition::UNSPLIT, child].into_iter();
-                let parts = parts.filter(|it| steps.concern(&early, it));
-                let heirs = parts.flat_map(|it| last.heirs(it.group, &early));
-                let reached = heirs.filter(|it| steps.concern(&last, it));
-                assert_eq!(reached.count(), 1, "{line}, after {child:?}");
+            let pairs =
+                (0..3).map(|missing| [&children()[..missing], &children()[missing + 1..]].concat());
+            for started in pairs.chain(children().into_iter().map(|child| vec![child])) {
+                let early = Routes::new(1, &[&[Partition::UNSPLIT], &started[..]].concat());
+                let parts = division(&steps, &early);
+                if !parts.iter().any(|(partition, _)| early.is_parent(partition)) {
+                    assert_eq!(parts, division(&steps, &last), "{lines}, after {started:?}");
+                    sent += 1;
+                }
             }
         }
+        assert!(sent > 0, "a batch for a child that has started does not wait");
     }
 }

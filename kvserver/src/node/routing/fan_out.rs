@@ -12,7 +12,7 @@ use super::routes::Routes;
 use super::send::{InProgress, SendResult, Sent, Underway};
 use super::table::RoutingTable;
 use crate::node::parallel::in_parallel;
-use crate::node::request::Request;
+use crate::node::request::{NO_LEADER, Request};
 
 /// A request for several partitions, each of which gets a part for all its keys.
 pub(super) trait Scatter: Sync {
@@ -200,6 +200,15 @@ impl RoutingTable {
             Some(Part { request: request.request_for(routes, partition)?, route, successor })
         };
         let parts = Vec::from_iter(heirs.filter_map(part_for));
+        // A parent has more keys than its missing children, and whole databases where they have
+        // slots. So these routes may divide the request wrongly, and no part may run yet.
+        let is_for_parent = |part: &&Part| routes.is_parent(&self.of(part.route.group).partition);
+        if let Some(early) = parts.iter().find(is_for_parent) {
+            if !self.wait_for_routes(routes.version(), early.request.received, is_wanted) {
+                return Gathered { done: Vec::new(), failures: vec![NO_LEADER] };
+            }
+            return self.scatter_among(among, request, connection, is_wanted);
+        }
         let results = self.send_all(request, &parts, connection.as_deref_mut(), is_wanted);
         let (mut gathered, mut split) = (Gathered::default(), Vec::new());
         for (Part { route, .. }, result) in parts.iter().zip(results) {

@@ -91,6 +91,13 @@ impl Routes {
         self.partitions.iter().filter(move |partition| heirs.contains(&partition.group))
     }
 
+    /// Whether `partition` has split, and only stands in for the children that have yet to start.
+    pub fn is_parent(&self, partition: &Partition) -> bool {
+        let is_child =
+            |it: &Partition| it.group > partition.group && partition.scope.includes(it.scope);
+        self.partitions.iter().any(is_child)
+    }
+
     /// Returns the groups that have keys.
     pub fn groups(&self) -> impl Iterator<Item = GroupId> {
         self.partitions.iter().map(|partition| partition.group)
