@@ -7,6 +7,7 @@ use clap::Parser;
 use parking_lot::Mutex;
 use squall_raft::bugs::{Bug, VARIABLE};
 use squall_sim_cluster::plan::Profile;
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::io::{BufRead, BufReader};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
@@ -21,6 +22,9 @@ const SEEDS_OF_SCRIPT: u64 = 4;
 const SEEDS_OF_HINT: u64 = 100;
 /// Its table names a source after a bug: `` `bug` (profile) `` or `` `bug` (`scenario`) ``.
 const README: &str = include_str!("../../../../README.md");
+
+/// The seeds that fail without a planted bug. Each fails the search.
+type RealFailures = Mutex<BTreeSet<String>>;
 
 /// Finds planted bugs.
 #[derive(Parser, Debug)]
@@ -95,19 +99,27 @@ pub fn main(words: impl Iterator<Item = OsString>) -> anyhow::Result<ExitCode> {
     let sources = Source::all(&arguments.scripts)?;
     let next = Mutex::new(bugs.iter());
     let missed = Mutex::new(0);
+    let real_failures = RealFailures::default();
     println!("| mistake | what is done wrong | found in | seeds | seconds | how it shows |");
     println!("|---|---|---|---|---|---|");
     in_parallel(arguments.jobs, || {
         loop {
             let Some(bug) = next.lock().next() else { return Ok(()) };
-            let row = find(*bug, arguments.seeds, sources.clone())?.unwrap_or_else(|| {
+            let found = find(*bug, arguments.seeds, sources.clone(), &real_failures)?;
+            let row = found.unwrap_or_else(|| {
                 *missed.lock() += 1;
                 format!("all | NOT FOUND in {} | | ", arguments.seeds)
             });
             println!("| {} | {} | {row} |", bug.name(), bug.meaning());
         }
     })?;
-    Ok(if *missed.lock() == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    let (missed, real_failures) = (missed.into_inner(), real_failures.into_inner());
+    for failure in &real_failures {
+        eprintln!("FAILED without a planted bug, {failure}");
+    }
+    eprintln!("found {} of {} planted bugs", bugs.len() - missed, bugs.len());
+    let has_passed = missed == 0 && real_failures.is_empty();
+    Ok(if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// Runs seeds until one fails, and returns the last four cells of the bug's row.
@@ -115,6 +127,7 @@ fn find(
     bug: Bug,
     seeds: u64,
     sources: impl Iterator<Item = (Source, u64, u64)> + Clone,
+    real_failures: &RealFailures,
 ) -> anyhow::Result<Option<String>> {
     let started = Instant::now();
     let sim = std::env::current_exe()?;
@@ -148,11 +161,17 @@ fn find(
             {
                 let Line { failure, .. } = serde_json::from_str(&line?)?;
                 (tried, first) = (tried + 1, first + 1);
-                if !failure.is_empty() && !fails_without_bug(&sim, &source, first - 1)? {
-                    child.kill()?;
-                    child.wait()?;
-                    return Ok(found(tried, &failure));
+                if failure.is_empty() {
+                    continue;
                 }
+                // Such a failure would count for every bug that was not found before.
+                if let Some(real) = failure_without_bug(&sim, &source, first - 1)? {
+                    real_failures.lock().insert(real);
+                    continue;
+                }
+                child.kill()?;
+                child.wait()?;
+                return Ok(found(tried, &failure));
             }
             let status = child.wait()?;
             // SIGINT, SIGKILL and SIGTERM come from outside, not from the bug.
@@ -165,8 +184,8 @@ fn find(
     Ok(None)
 }
 
-/// Whether a seed fails anyway. Its failure would count for every bug that was not found before.
-fn fails_without_bug(sim: &Path, source: &Source, seed: u64) -> anyhow::Result<bool> {
+/// Runs a seed without a bug, and describes its failure if it has one.
+fn failure_without_bug(sim: &Path, source: &Source, seed: u64) -> anyhow::Result<Option<String>> {
     let output = Command::new(sim)
         .arg0("sim")
         .args(["--child", "--seeds", &format!("{seed}..{seed}")])
@@ -175,8 +194,5 @@ fn fails_without_bug(sim: &Path, source: &Source, seed: u64) -> anyhow::Result<b
         .output()
         .with_context(|| format!("cannot start {}", sim.display()))?;
     let Line { failure, .. } = serde_json::from_slice(&output.stdout)?;
-    if !failure.is_empty() {
-        eprintln!("seed {seed} of {} fails without a planted bug: {failure}", source.name());
-    }
-    Ok(!failure.is_empty())
+    Ok((!failure.is_empty()).then(|| format!("seed {seed} of {}: {failure}", source.name())))
 }
