@@ -18,6 +18,9 @@ const PERIOD_MS: u64 = 1_800;
 /// They also start one this long before each fault, which so meets transactions at all their steps.
 const LEAD_MS: u64 = 15;
 const BURST: usize = 6;
+/// The client that only reads single keys. Such a read is quick, so its bursts have more requests.
+const READER: usize = 6;
+const BURST_OF_READER: usize = 3 * BURST;
 
 pub(crate) struct Lists {
     generator: Generator,
@@ -53,20 +56,23 @@ impl Lists {
 
 impl Workload for Lists {
     fn clients(&self) -> usize {
-        6
+        READER + 1
     }
 
-    fn step(&self, _: usize, client: &mut Client) -> Verdict {
+    fn step(&self, number: usize, client: &mut Client) -> Verdict {
         let now_ms = client.cluster.world.now().as_millis() as u64;
         std::thread::sleep(Duration::from_millis(self.next_burst_ms(now_ms) - now_ms));
         let has_level = || client.cluster.checker.level() >= features::CROSS_PARTITION;
         let must_cross = *self.must_cross.get_or_init(has_level);
-        for _ in 0..BURST {
+        let is_reader = number == READER;
+        let request = if is_reader { Generator::read_one } else { Generator::step };
+        let burst = if is_reader { BURST_OF_READER } else { BURST };
+        for _ in 0..burst {
             client.pause(3);
             let next = client
                 .open()
                 .ok()
-                .map(|open| self.generator.step(&mut Port { open, must_cross }))
+                .map(|open| request(&self.generator, &mut Port { open, must_cross }))
                 .transpose()?;
             // Without a change now and then, no client would reach a node that has joined.
             if next != Some(Next::SameConnection) || client.random.chance(0.03) {

@@ -35,6 +35,11 @@ struct State {
     history: History,
 }
 
+fn key_in_use(place: usize, appends: &[u64; KEYS]) -> String {
+    let kind = if place < KEYS / 2 { "text" } else { "list" };
+    format!("{kind}{place}-{}", appends[place] / APPENDS_PER_KEY)
+}
+
 impl Generator {
     /// Creates a generator that draws among `forms`, which must not be empty.
     pub fn new(forms: &[Form], seed: u64) -> Self {
@@ -75,6 +80,19 @@ impl Generator {
     pub fn step(&self, connection: &mut dyn Connection) -> Verdict<Next> {
         let (form, operations) = self.draw();
         self.run(connection, form, operations)
+    }
+
+    /// Reads one random key. A client that does only this never waits for its own writes, so it
+    /// reads while the transactions of others are half applied.
+    ///
+    /// # Errors
+    /// Describes a reply that a correct cluster never gives.
+    pub fn read_one(&self, connection: &mut dyn Connection) -> Verdict<Next> {
+        let key = {
+            let State { random, appends, .. } = &mut *self.state();
+            key_in_use(random.usize(..KEYS), appends)
+        };
+        self.run(connection, Form::Single, vec![Operation::Read(key, Vec::new())])
     }
 
     /// Runs the given operations, which must fit the form.
@@ -153,8 +171,7 @@ impl Generator {
         let only_reads = matches!(form, Form::Mget | Form::ReadingMulti);
         let mut operations = Vec::from_iter((0..count).map(|index| {
             let place = random.usize(..keys);
-            let kind = if place < KEYS / 2 { "text" } else { "list" };
-            let key = format!("{kind}{place}-{}", appends[place] / APPENDS_PER_KEY);
+            let key = key_in_use(place, appends);
             if only_reads || (write != Some(index) && random.bool()) {
                 return Operation::Read(key, Vec::new());
             }
