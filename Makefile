@@ -14,7 +14,8 @@ BENCHES = tier_bench backups_bench bench_threads bench_epoll bench_load bench_st
 	perf clean console install-c tuned deb release fiberize FORCE
 
 # The excluded package has the test programs a second time.
-BUILD = tools/build --workspace --exclude squall-test-bins-by-name
+WORKSPACE = --workspace --exclude squall-test-bins-by-name
+BUILD = tools/build $(WORKSPACE)
 
 all:
 	@$(BUILD) --bin test_hook --bin test_iomanager
@@ -203,10 +204,11 @@ scenarios: bin/sim
 	done
 
 # Finds the planted bugs: the table in sim/README.md. `make planted PLANTED=early-read` for one.
+# It shares the dependencies with `make`, and runs a copy, which no other build replaces.
 planted:
-	cargo build --release -p squall-sim-cluster --features planted-bugs \
-		--target-dir target/planted
-	target/planted/release/sim planted --jobs 2 $(PLANTED)
+	cargo build --release $(WORKSPACE) --bin sim --features squall-sim-cluster/planted-bugs
+	install -D "$${CARGO_TARGET_DIR:-target}/release/sim" target/planted/sim
+	target/planted/sim planted --jobs 2 $(PLANTED)
 
 # Benchmarks against other systems, into perf/results. `make bench-store BENCH="--only write-64"`.
 bench: bench-runtime bench-store
