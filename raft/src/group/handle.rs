@@ -984,6 +984,16 @@ impl<M: StateMachine> GroupHandle<M> {
         self.incoming.open_newest()
     }
 
+    /// Returns whether it has a snapshot that survives a power loss; false once it has stopped.
+    ///
+    /// # Blocking
+    /// For the disk.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_durable_snapshot(&self) -> bool {
+        self.incoming.open_newest().is_ok() && self.incoming.has_synced_snapshot()
+    }
+
     // For the transport.
 
     /// Queues a message from the peer that the transport identified as `from`. Does not block.

@@ -142,6 +142,10 @@ impl Incoming {
         }
     }
 
+    pub fn has_synced_snapshot(&self) -> bool {
+        self.lock().snapshots.as_ref().is_some_and(|snapshots| snapshots.has_synced_snapshot())
+    }
+
     /// Aborts the transfer and releases the directory.
     pub fn close(&self) {
         *self.lock() = State { snapshots: None, transfer: None };

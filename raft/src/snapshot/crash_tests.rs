@@ -110,6 +110,30 @@ fn a_failed_call_or_a_loss_of_power_leaves_whole_snapshots_only() {
 }
 
 #[test]
+fn a_listed_snapshot_counts_as_synced_only_once_its_name_is() {
+    let mut unsynced_names = 0;
+    for call in 1.. {
+        let (root, disk) = (tempfile::tempdir().unwrap(), Arc::new(CrashDisk::default()));
+        let open = || SnapshotStore::open_on(disk.clone(), root.path(), IDENTITY, OPTIONS).unwrap();
+        let store = open();
+        disk.fail_call(disk.calls() + call, EIO);
+        let is_finished = store.create(METAS[0], &members()).and_then(|it| it.finish()).is_ok();
+        assert_eq!(store.has_synced_snapshot(), is_finished, "call {call}");
+        let is_listed = !store.list().unwrap().is_empty();
+        unsynced_names += usize::from(is_listed && !is_finished);
+
+        // A start syncs the names that it finds.
+        drop(store);
+        disk.fail_no_call();
+        assert_eq!(open().has_synced_snapshot(), is_listed, "call {call}");
+        if is_finished {
+            break;
+        }
+    }
+    assert_eq!(unsynced_names, 1);
+}
+
+#[test]
 fn a_failed_call_spares_the_other_batches_of_a_spill_and_a_start_removes_it() {
     for code in [EIO, ENOSPC] {
         for call in 1.. {

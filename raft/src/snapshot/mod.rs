@@ -54,7 +54,7 @@ use std::fs::File;
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -114,6 +114,8 @@ pub struct SnapshotStore {
 struct Directory {
     path: PathBuf,
     disk: Arc<dyn Disk>,
+    /// A snapshot is listed from its rename on, but a power loss undoes that until this is set.
+    has_synced_snapshot: AtomicBool,
     _lock: DirLock,
 }
 
@@ -153,12 +155,14 @@ impl SnapshotStore {
             }
         }
         // A killed process may have left a name unsynced that the log will rely on.
-        if !list(dir)?.is_empty() {
+        let has_snapshot = !list(dir)?.is_empty();
+        if has_snapshot {
             disk.sync_dir(dir).map_err(DiskFault::of("sync the directory", dir))?;
         }
         let block_bytes = options.block_bytes.clamp(1, BLOCK_BYTES_MAX);
+        let (path, has_synced_snapshot) = (dir.to_path_buf(), AtomicBool::new(has_snapshot));
         Ok(SnapshotStore {
-            directory: Arc::new(Directory { path: dir.to_path_buf(), disk, _lock: lock }),
+            directory: Arc::new(Directory { path, disk, has_synced_snapshot, _lock: lock }),
             identity,
             options: SnapshotOptions { block_bytes },
             unfinished: AtomicU64::new(0),
@@ -196,6 +200,11 @@ impl SnapshotStore {
     /// Lists the snapshots, newest first, without verifying them.
     pub fn list(&self) -> Result<Vec<SnapshotMeta>> {
         Ok(list(&self.directory.path)?)
+    }
+
+    /// Whether a snapshot has become durable. [`Self::list`] shows the first one a sync earlier.
+    pub(crate) fn has_synced_snapshot(&self) -> bool {
+        self.directory.has_synced_snapshot.load(Ordering::Acquire)
     }
 
     /// [Verifies](Self::verify) and returns the newest snapshot. Never falls back to an older one.
@@ -426,6 +435,7 @@ impl Draft {
             draft.state = DraftState::Finished;
             if planted(Bug::SnapshotNameNotSynced) { Ok(()) } else { draft.directory.sync() }
         })?;
+        self.directory.has_synced_snapshot.store(true, Ordering::Release);
         Ok(path)
     }
 

@@ -38,8 +38,8 @@ impl Replica {
         self.shared.partition.group
     }
 
-    /// Whether it has a snapshot on disk. Blocks for the disk.
+    /// Whether it has a snapshot that survives a power loss. Blocks for the disk.
     pub fn is_saved(&self) -> bool {
-        self.shared.group.open_snapshot().is_ok()
+        self.shared.group.has_durable_snapshot()
     }
 }
