@@ -37,8 +37,8 @@ pub(crate) struct Progress {
     /// The round after which this leader has added the peer. A message that acknowledges no later
     /// one may come from an earlier member with this id.
     pub added_after: Option<u64>,
-    /// Whether the peer has acknowledged a round after `added_after`. Earlier responses would bind
-    /// the wrong incarnation.
+    /// Whether the peer has responded in this term, and to a round after `added_after`. Earlier
+    /// responses would bind the wrong incarnation.
     pub has_arrived: bool,
     pub commit_sent: Index,
     /// Send an append even if it is empty: the peer lags and an earlier one may be lost.

@@ -1299,9 +1299,11 @@ impl Raft {
             return true;
         }
         let added_after = self.peers.get(&message.from).and_then(|peer| peer.added_after);
-        let may_be_of_predecessor = added_after.is_some_and(
+        let is_before_addition = added_after.is_some_and(
             |round| !matches!(message.body, Body::HeartbeatReply { context } if context > round),
         );
+        // An earlier leader may have given the id to another node since.
+        let may_be_of_predecessor = is_before_addition || message.term < self.term;
         if self.membership.admits(message.from, message.incarnation) {
             if let Some(peer) = self.peers.get_mut(&message.from)
                 && !peer.has_arrived

@@ -508,6 +508,31 @@ fn later_leader_refuses_no_late_message_of_an_earlier_member() {
     assert!(!network.messages.iter().any(|message| matches!(message.body, Body::Refused { .. })));
 }
 
+/// The late response would bind the old incarnation before the new one has started.
+#[test]
+fn later_leader_binds_no_incarnation_from_an_earlier_term() {
+    for body in [Body::AppendAccepted { matched: 1 }, Body::HeartbeatReply { context: 1000 }] {
+        let (mut network, first) = founded(4, 3);
+        change(&mut network, first, &[add(4)]);
+        let incarnation = network.node(4).disk.incarnation;
+        let term = network.raft(first).soft_state().term;
+        change(&mut network, first, &[remove(4)]);
+        network.wipe(4);
+        change(&mut network, first, &[add(4)]);
+        let leader = first % 3 + 1;
+        assert!(network.transfer(first, Some(leader)));
+        network.settle();
+        network.deliver(Message { from: 4, to: leader, incarnation, term, body });
+        network.round();
+        network.restart(4);
+        for _ in 0..5 {
+            network.round();
+        }
+        assert!(!network.node(4).is_removed);
+        assert_eq!(network.node(4).state, network.node(leader).state);
+    }
+}
+
 /// The refusal may be meant for an earlier member with the same id.
 #[test]
 fn a_node_that_waits_to_be_added_is_stopped_only_if_another_has_its_id() {
