@@ -984,14 +984,15 @@ impl<M: StateMachine> GroupHandle<M> {
         self.incoming.open_newest()
     }
 
-    /// Returns whether it has a snapshot that survives a power loss; false once it has stopped.
+    /// Returns whether its newest snapshot survives a power loss; false without one, and once it
+    /// has stopped.
     ///
     /// # Blocking
     /// For the disk.
     #[doc(hidden)]
     #[must_use]
     pub fn has_durable_snapshot(&self) -> bool {
-        self.incoming.open_newest().is_ok() && self.incoming.has_synced_snapshot()
+        self.incoming.is_newest_durable()
     }
 
     // For the transport.

@@ -142,8 +142,9 @@ impl Incoming {
         }
     }
 
-    pub fn has_synced_snapshot(&self) -> bool {
-        self.lock().snapshots.as_ref().is_some_and(|snapshots| snapshots.has_synced_snapshot())
+    pub fn is_newest_durable(&self) -> bool {
+        let Ok((newest, ..)) = self.open_newest() else { return false };
+        self.lock().snapshots.as_ref().is_some_and(|snapshots| snapshots.is_durable(newest))
     }
 
     /// Aborts the transfer and releases the directory.

@@ -115,17 +115,24 @@ fn a_listed_snapshot_counts_as_synced_only_once_its_name_is() {
     for call in 1.. {
         let (root, disk) = (tempfile::tempdir().unwrap(), Arc::new(CrashDisk::default()));
         let open = || SnapshotStore::open_on(disk.clone(), root.path(), IDENTITY, OPTIONS).unwrap();
+        let write = |store: &SnapshotStore| store.create(METAS[0], &members())?.finish();
+        let has_durable =
+            |store: &SnapshotStore| store.list().unwrap().iter().any(|it| store.is_durable(*it));
+        // A repair discards the snapshot, and the replica then writes the same one again.
         let store = open();
+        write(&store).unwrap();
+        store.remove(METAS[0]).unwrap();
+
         disk.fail_call(disk.calls() + call, EIO);
-        let is_finished = store.create(METAS[0], &members()).and_then(|it| it.finish()).is_ok();
-        assert_eq!(store.has_synced_snapshot(), is_finished, "call {call}");
+        let is_finished = write(&store).is_ok();
+        assert_eq!(has_durable(&store), is_finished, "call {call}");
         let is_listed = !store.list().unwrap().is_empty();
         unsynced_names += usize::from(is_listed && !is_finished);
 
         // A start syncs the names that it finds.
         drop(store);
         disk.fail_no_call();
-        assert_eq!(open().has_synced_snapshot(), is_listed, "call {call}");
+        assert_eq!(has_durable(&open()), is_listed, "call {call}");
         if is_finished {
             break;
         }

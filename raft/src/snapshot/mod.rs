@@ -53,8 +53,8 @@ mod crash_tests;
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -114,8 +114,8 @@ pub struct SnapshotStore {
 struct Directory {
     path: PathBuf,
     disk: Arc<dyn Disk>,
-    /// A snapshot is listed from its rename on, but a power loss undoes that until this is set.
-    has_synced_snapshot: AtomicBool,
+    /// A snapshot is listed from its rename on, but a power loss undoes that while it is here.
+    unsynced_names: Mutex<Vec<SnapshotMeta>>,
     _lock: DirLock,
 }
 
@@ -155,14 +155,13 @@ impl SnapshotStore {
             }
         }
         // A killed process may have left a name unsynced that the log will rely on.
-        let has_snapshot = !list(dir)?.is_empty();
-        if has_snapshot {
+        if !list(dir)?.is_empty() {
             disk.sync_dir(dir).map_err(DiskFault::of("sync the directory", dir))?;
         }
         let block_bytes = options.block_bytes.clamp(1, BLOCK_BYTES_MAX);
-        let (path, has_synced_snapshot) = (dir.to_path_buf(), AtomicBool::new(has_snapshot));
+        let (path, unsynced_names) = (dir.to_path_buf(), Mutex::default());
         Ok(SnapshotStore {
-            directory: Arc::new(Directory { path, disk, has_synced_snapshot, _lock: lock }),
+            directory: Arc::new(Directory { path, disk, unsynced_names, _lock: lock }),
             identity,
             options: SnapshotOptions { block_bytes },
             unfinished: AtomicU64::new(0),
@@ -202,9 +201,9 @@ impl SnapshotStore {
         Ok(list(&self.directory.path)?)
     }
 
-    /// Whether a snapshot has become durable. [`Self::list`] shows the first one a sync earlier.
-    pub(crate) fn has_synced_snapshot(&self) -> bool {
-        self.directory.has_synced_snapshot.load(Ordering::Acquire)
+    /// Whether a snapshot that [`Self::list`] has shown survives a power loss.
+    pub(crate) fn is_durable(&self, listed: SnapshotMeta) -> bool {
+        !self.directory.unsynced_names().contains(&listed)
     }
 
     /// [Verifies](Self::verify) and returns the newest snapshot. Never falls back to an older one.
@@ -320,6 +319,10 @@ impl SnapshotStore {
 }
 
 impl Directory {
+    fn unsynced_names(&self) -> MutexGuard<'_, Vec<SnapshotMeta>> {
+        self.unsynced_names.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn sync(&self) -> Result<(), DiskFault> {
         self.disk.sync_dir(&self.path).map_err(DiskFault::of("sync the directory", &self.path))
     }
@@ -430,12 +433,13 @@ impl Draft {
             if !planted(Bug::SnapshotNotSynced) {
                 draft.sync()?;
             }
+            draft.directory.unsynced_names().push(draft.meta);
             let disk = &draft.directory.disk;
             disk.rename(&draft.path, &path).map_err(DiskFault::of("rename", &draft.path))?;
             draft.state = DraftState::Finished;
             if planted(Bug::SnapshotNameNotSynced) { Ok(()) } else { draft.directory.sync() }
         })?;
-        self.directory.has_synced_snapshot.store(true, Ordering::Release);
+        self.directory.unsynced_names().retain(|meta| *meta != self.meta);
         Ok(path)
     }
 
