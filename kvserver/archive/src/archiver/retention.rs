@@ -147,6 +147,7 @@ impl Archiver {
 
     /// Precedes the deletion of older snapshots, which may be the only ones that restore.
     fn read_back(&self, snapshot: SnapshotName) -> Result<(), ArchiveError> {
+        self.archive.bucket.sync(&snapshot.to_string())?;
         match self.archive.download(snapshot, &mut io::sink(), &mut |_| self.check_running()) {
             // It exists, and no later attempt could read it either.
             Err(error) if error.is_cold() => Ok(()),

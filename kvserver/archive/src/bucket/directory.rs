@@ -79,6 +79,12 @@ impl Bucket for Directory {
         Ok(Box::new(FileUpload { file: Some(file), folder, path }))
     }
 
+    /// An upload syncs the content before the file has its name, and the folder after it.
+    fn sync(&self, name: &str) -> Result<(), BucketError> {
+        let folder = self.root.join(check_name(name)?);
+        sync_folder(&folder).map_err(|error| failure("sync", &folder, error))
+    }
+
     fn delete(&self, name: &str) -> Result<(), BucketError> {
         check_name(name)?;
         let path = self.root.join(name);

@@ -76,6 +76,15 @@ pub trait Bucket: fmt::Display + Send + Sync {
     /// [`BucketError`], also if the bucket cannot hold an object of that size.
     fn create(&self, name: &str, bytes_hint: u64) -> Result<Box<dyn Upload + '_>, BucketError>;
 
+    /// Ensures that a listed object survives a power loss, also if its upload has not returned.
+    /// The default suits a bucket that lists only durable objects.
+    ///
+    /// # Errors
+    /// [`BucketError`]; the object may then still vanish.
+    fn sync(&self, _name: &str) -> Result<(), BucketError> {
+        Ok(())
+    }
+
     /// Deletes an object, if it exists.
     ///
     /// # Errors
