@@ -241,8 +241,8 @@ impl Workload for Messages {
                     (0..subscriber.random.below(8)).for_each(|_| subscriber.change_node());
                     subscribe(subscriber)
                 })?;
-                // A non-member accepts a plain `PUBLISH`, and reaches nobody. It forwards writes if
-                // a deposed leader has begun to add it, but it must fail its health check.
+                // A non-member accepts a plain `PUBLISH`, and reaches no node. It forwards writes
+                // if a deposed leader has begun to add it, but it must fail its health check.
                 client.retry(|client| client.call(&["PING"]))?;
                 let sent = client.retry(|client| self.publish(source, client))?;
                 let mut messages = std::iter::from_fn(|| next_message(subscriber));
