@@ -1302,8 +1302,11 @@ impl Raft {
         let is_before_addition = added_after.is_some_and(
             |round| !matches!(message.body, Body::HeartbeatReply { context } if context > round),
         );
-        // An earlier leader may have given the id to another node since.
-        let may_be_of_predecessor = is_before_addition || message.term < self.term;
+        // An earlier leader may have given the id to another node since. A granted pre-vote
+        // carries the term that it is for, and was sent before that term.
+        let is_before_term = message.term < self.term
+            || matches!(message.body, Body::PreVoteReply { granted: true });
+        let may_be_of_predecessor = is_before_addition || is_before_term;
         if self.membership.admits(message.from, message.incarnation) {
             if let Some(peer) = self.peers.get_mut(&message.from)
                 && !peer.has_arrived

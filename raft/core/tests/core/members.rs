@@ -511,11 +511,15 @@ fn later_leader_refuses_no_late_message_of_an_earlier_member() {
 /// The late response would bind the old incarnation before the new one has started.
 #[test]
 fn later_leader_binds_no_incarnation_from_an_earlier_term() {
-    for body in [Body::AppendAccepted { matched: 1 }, Body::HeartbeatReply { context: 1000 }] {
+    for (body, terms_ahead) in [
+        (Body::AppendAccepted { matched: 1 }, 0),
+        (Body::HeartbeatReply { context: 1000 }, 0),
+        (Body::PreVoteReply { granted: true }, 1),
+    ] {
         let (mut network, first) = founded(4, 3);
         change(&mut network, first, &[add(4)]);
         let incarnation = network.node(4).disk.incarnation;
-        let term = network.raft(first).soft_state().term;
+        let term = network.raft(first).soft_state().term + terms_ahead;
         change(&mut network, first, &[remove(4)]);
         network.wipe(4);
         change(&mut network, first, &[add(4)]);
