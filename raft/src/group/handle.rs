@@ -984,15 +984,14 @@ impl<M: StateMachine> GroupHandle<M> {
         self.incoming.open_newest()
     }
 
-    /// Returns whether its newest snapshot survives a power loss; false without one, and once it
-    /// has stopped.
+    /// Returns whether it has a snapshot that survives a power loss; false once it has stopped.
     ///
     /// # Blocking
     /// For the disk.
     #[doc(hidden)]
     #[must_use]
     pub fn has_durable_snapshot(&self) -> bool {
-        self.incoming.is_newest_durable()
+        self.incoming.has_durable_snapshot()
     }
 
     // For the transport.

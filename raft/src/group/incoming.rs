@@ -142,9 +142,8 @@ impl Incoming {
         }
     }
 
-    pub fn is_newest_durable(&self) -> bool {
-        let Ok((newest, ..)) = self.open_newest() else { return false };
-        self.lock().snapshots.as_ref().is_some_and(|snapshots| snapshots.is_durable(newest))
+    pub fn has_durable_snapshot(&self) -> bool {
+        self.lock().snapshots.as_ref().is_some_and(|snapshots| snapshots.has_durable())
     }
 
     /// Aborts the transfer and releases the directory.

@@ -116,8 +116,6 @@ fn a_listed_snapshot_counts_as_synced_only_once_its_name_is() {
         let (root, disk) = (tempfile::tempdir().unwrap(), Arc::new(CrashDisk::default()));
         let open = || SnapshotStore::open_on(disk.clone(), root.path(), IDENTITY, OPTIONS).unwrap();
         let write = |store: &SnapshotStore| store.create(METAS[0], &members())?.finish();
-        let has_durable =
-            |store: &SnapshotStore| store.list().unwrap().iter().any(|it| store.is_durable(*it));
         // A repair discards the snapshot, and the replica then writes the same one again.
         let store = open();
         write(&store).unwrap();
@@ -125,19 +123,36 @@ fn a_listed_snapshot_counts_as_synced_only_once_its_name_is() {
 
         disk.fail_call(disk.calls() + call, EIO);
         let is_finished = write(&store).is_ok();
-        assert_eq!(has_durable(&store), is_finished, "call {call}");
+        assert_eq!(store.has_durable(), is_finished, "call {call}");
         let is_listed = !store.list().unwrap().is_empty();
         unsynced_names += usize::from(is_listed && !is_finished);
 
         // A start syncs the names that it finds.
         drop(store);
         disk.fail_no_call();
-        assert_eq!(has_durable(&open()), is_listed, "call {call}");
+        assert_eq!(open().has_durable(), is_listed, "call {call}");
         if is_finished {
             break;
         }
     }
     assert_eq!(unsynced_names, 1);
+}
+
+#[test]
+fn a_snapshot_stays_durable_while_the_next_one_fails() {
+    for call in 1.. {
+        let (root, disk) = (tempfile::tempdir().unwrap(), Arc::new(CrashDisk::default()));
+        let store = SnapshotStore::open_on(disk.clone(), root.path(), IDENTITY, OPTIONS).unwrap();
+        let write = |meta| store.create(meta, &members())?.finish();
+        write(METAS[0]).unwrap();
+
+        disk.fail_call(disk.calls() + call, EIO);
+        let is_finished = write(METAS[1]).is_ok();
+        assert!(store.has_durable(), "call {call}");
+        if is_finished {
+            break;
+        }
+    }
 }
 
 #[test]

@@ -201,9 +201,12 @@ impl SnapshotStore {
         Ok(list(&self.directory.path)?)
     }
 
-    /// Whether a snapshot that [`Self::list`] has shown survives a power loss.
-    pub(crate) fn is_durable(&self, listed: SnapshotMeta) -> bool {
-        !self.directory.unsynced_names().contains(&listed)
+    /// Whether any snapshot survives a power loss; false if the directory cannot be read.
+    pub(crate) fn has_durable(&self) -> bool {
+        // Listed first: a name counts as unsynced from before its rename.
+        let listed = self.list().unwrap_or_default();
+        let unsynced = self.directory.unsynced_names();
+        listed.iter().any(|meta| !unsynced.contains(meta))
     }
 
     /// [Verifies](Self::verify) and returns the newest snapshot. Never falls back to an older one.
