@@ -234,8 +234,56 @@ impl Archiver {
 
 #[cfg(test)]
 mod tests {
+    use std::fmt;
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicBool, Ordering};
+
     use super::*;
+    use crate::bucket::{self, Bucket, BucketError, Upload};
     use crate::lineage::tests::{catalog, lineage};
+    use crate::{Archive, Schedule};
+
+    /// A bucket whose syncs fail until `can_sync` is set.
+    struct FailingSyncs {
+        bucket: Box<dyn Bucket>,
+        can_sync: Arc<AtomicBool>,
+    }
+
+    impl fmt::Display for FailingSyncs {
+        fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            self.bucket.fmt(f)
+        }
+    }
+
+    impl Bucket for FailingSyncs {
+        fn list(&self, folder: &str, visit: &mut dyn FnMut(&str, u64)) -> Result<(), BucketError> {
+            self.bucket.list(folder, visit)
+        }
+
+        fn open(&self, name: &str) -> Result<Box<dyn io::Read + '_>, BucketError> {
+            self.bucket.open(name)
+        }
+
+        fn create(&self, name: &str, bytes_hint: u64) -> Result<Box<dyn Upload + '_>, BucketError> {
+            self.bucket.create(name, bytes_hint)
+        }
+
+        fn sync(&self, name: &str) -> Result<(), BucketError> {
+            if self.can_sync.load(Ordering::Relaxed) {
+                return self.bucket.sync(name);
+            }
+            let source = io::ErrorKind::TimedOut.into();
+            Err(BucketError::Unavailable { action: "sync", object: name.into(), source })
+        }
+
+        fn delete(&self, name: &str) -> Result<(), BucketError> {
+            self.bucket.delete(name)
+        }
+
+        fn remove_abandoned(&self, folder: &str, age_min: Duration) -> Result<(), BucketError> {
+            self.bucket.remove_abandoned(folder, age_min)
+        }
+    }
 
     fn at(time_ms: u64) -> StoredSnapshot {
         StoredSnapshot {
@@ -243,6 +291,31 @@ mod tests {
             bytes: 1,
             is_inherited: false,
         }
+    }
+
+    #[test]
+    fn snapshot_stays_until_its_successor_is_synced() {
+        let (root, can_sync) = (tempfile::tempdir().unwrap(), Arc::new(AtomicBool::new(false)));
+        let bucket = bucket::open(root.path().to_str().unwrap(), None).unwrap();
+        let bucket = FailingSyncs { bucket, can_sync: Arc::clone(&can_sync) };
+        let archive = Archive::new(Box::new(bucket), None);
+        let catalog = catalog(&[(5, 100), (10, 200)], &[(5, 15, 900, true)]);
+        let names = Vec::from_iter(catalog.snapshots().iter().map(|snapshot| snapshot.name));
+        for name in &names {
+            archive.upload(name, 0, &mut io::empty()).unwrap();
+        }
+        let retention = Retention { age: Duration::ZERO, snapshots: 1 };
+        let (log_every, snapshot_every) = (Duration::MAX, Duration::MAX);
+        let schedule = Schedule { log_every, snapshot_every, retention };
+        let archiver = Archiver::new(archive, schedule, names[0].cluster_id, catalog, None);
+        let is_stored = |name: SnapshotName| root.path().join(name.to_string()).exists();
+
+        assert!(archiver.apply_retention(&archiver).is_err());
+        assert!(is_stored(names[0]));
+
+        can_sync.store(true, Ordering::Relaxed);
+        archiver.apply_retention(&archiver).unwrap();
+        assert!(!is_stored(names[0]) && is_stored(names[1]));
     }
 
     #[test]
