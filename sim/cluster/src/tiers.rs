@@ -161,6 +161,7 @@ fn damage(cluster: &Cluster, target: Target, harm: Harm) {
         cluster.world.count_fault("tier: damaged values");
         member.had_disk_faults.store(true, Relaxed);
         cluster.checker.excuses(member.id);
+        cluster.checker.damages_running(member.id);
         if !member.rotten.swap(true, Relaxed) {
             member.must_repair.store(true, Relaxed);
         }

@@ -47,6 +47,7 @@ impl Seen {
                 membership: Some((index, members.clone())),
                 committed_members: Some(members.clone()),
                 excused: self.excused.clone(),
+                damaged_while_running: self.damaged_while_running.clone(),
                 memberships: [((index, term), members.clone())].into(),
                 all_states: self.all_states.as_ref().map(|_| BTreeMap::new()),
                 level: self.level,

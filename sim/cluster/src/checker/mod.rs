@@ -78,6 +78,8 @@ struct Seen {
     diverged: BTreeSet<NodeId>,
     /// See [`Checker::excuses`].
     excused: BTreeSet<NodeId>,
+    /// See [`Checker::damages_running`].
+    damaged_while_running: BTreeSet<NodeId>,
     /// See [`Checker::take_early_snapshot`].
     hastened: BTreeSet<NodeId>,
     violations: Vec<String>,
@@ -483,7 +485,9 @@ impl Observer for Checker {
     fn recovers(&self, node: NodeId, found: RecoveredState) {
         // A replica that its group has refused starts again without its process.
         let has_discarded = self.seen().discarded.remove(&node);
-        if has_discarded {
+        let has_found_damage =
+            found.vote_floor.index > 0 && self.seen().damaged_while_running.contains(&node);
+        if has_discarded || has_found_damage {
             self.may_lack_entries(node);
         }
         let seen = &mut *self.seen();

@@ -73,6 +73,13 @@ impl Checker {
         self.children().iter().for_each(|child| child.excuses(node));
     }
 
+    /// Records damage to the files of a running node. A replica may find it before the node's next
+    /// start, because a closed one opens again.
+    pub fn damages_running(&self, node: NodeId) {
+        self.seen().damaged_while_running.insert(node);
+        self.children().iter().for_each(|child| child.damages_running(node));
+    }
+
     /// Returns the nodes that must not delete their replica of this partition now.
     pub fn needed_replicas(&self) -> Vec<NodeId> {
         let seen = self.seen();
@@ -171,6 +178,21 @@ mod tests {
             root.excuses(3);
             fault(&group);
             assert_eq!(root.violations(), Vec::<String>::new());
+        }
+    }
+
+    #[test]
+    fn replica_that_opens_again_lacks_entries_only_after_damage_to_its_node() {
+        for (damaged, violations) in [(3, 0), (2, 2)] {
+            let (root, group) = cluster();
+            group.seen().members.entry(3).or_default().kept = SEAL + 1;
+            root.damages_running(damaged);
+            let hard_state = HardState::default();
+            let vote_floor = SnapshotMeta { index: SEAL + 1, term: 1 };
+            let found = RecoveredState { hard_state, incarnation: 3, joining: false, vote_floor };
+            group.recovers(3, found);
+            group.writes(3, 0, Some(SnapshotMeta::default()), &[]);
+            assert_eq!(root.violations().len(), violations, "{:?}", root.violations());
         }
     }
 
