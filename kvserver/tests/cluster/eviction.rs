@@ -139,13 +139,20 @@ fn writers_that_come_together_stay_near_the_limit() {
         cluster.wait_for_all_features();
         assert_eq!(cluster.redis(1).run(&format!("CONFIG SET maxmemory {LIMIT}")), "OK");
         let mut clients = Vec::from_iter((0..120).map(|number| cluster.redis(number % 3 + 1)));
-        for (number, client) in clients.iter_mut().enumerate() {
-            client.send(command.replace("KEY", &number.to_string()).as_bytes()).unwrap();
+        // A sixteenth, and one command for each partition.
+        let bytes_max = LIMIT + LIMIT / 16 + partitions * size;
+        for round in 0..5 {
+            assert_eq!(clients[0].run("FLUSHALL"), "OK");
+            for (number, client) in clients.iter_mut().enumerate() {
+                client.send(command.replace("KEY", &number.to_string()).as_bytes()).unwrap();
+            }
+            clients.iter_mut().for_each(|client| client.send(b"\r\n").unwrap());
+            let stored =
+                clients.iter_mut().map(Redis::next).filter(|it| !it.starts_with("OOM")).count();
+            // A leader may see the flush of another partition late.
+            let bytes_min = if round == 0 { LIMIT / 2 } else { 0 };
+            assert!((bytes_min..=bytes_max).contains(&(stored * size)), "{partitions}: {stored}");
         }
-        clients.iter_mut().for_each(|client| client.send(b"\r\n").unwrap());
-        let stored =
-            clients.iter_mut().map(Redis::next).filter(|it| !it.starts_with("OOM")).count();
-        assert!((LIMIT / 2..LIMIT * 3 / 2).contains(&(stored * size)), "{partitions}: {stored}");
 
         let redis = &mut clients[0];
         assert_eq!(redis.run("FLUSHALL;CONFIG SET maxmemory-policy allkeys-random"), "OK, OK");

@@ -70,17 +70,37 @@ impl MemoryLimits {
     }
 
     /// Returns how much this partition may admit before it knows the effect: its part of the room
-    /// that is left, and of the tolerance beyond the limit.
+    /// that is left, and of the tolerance beyond the limit. It is at most the credit.
     pub fn allowance_bytes(&self) -> u64 {
-        let limits = [
-            (self.configured_bytes_max, Among::Colocated),
-            (self.gauges.maxmemory_bytes(), Among::All),
-        ];
         let allowance = |(limit, among): (u64, Among)| {
             let room = limit.saturating_sub(self.counted_bytes(among));
             room.saturating_add(limit / TOLERANCE_DIVISOR) / (1 + self.others(among).count() as u64)
         };
-        limits.into_iter().filter(|(limit, _)| *limit > 0).map(allowance).min().unwrap_or(u64::MAX)
+        self.limits().map(allowance).chain(self.credit_bytes()).min().unwrap_or(u64::MAX)
+    }
+
+    /// Returns this partition's part of the tolerance; `None` if no other shares a limit with it.
+    pub fn credit_bytes(&self) -> Option<u64> {
+        let part = |(limit, among): (u64, Among)| {
+            let others = self.others(among).count() as u64;
+            (others > 0).then(|| limit / TOLERANCE_DIVISOR / (1 + others))
+        };
+        self.limits().filter_map(part).min()
+    }
+
+    /// Returns the other partitions that share any limit with this one.
+    pub fn rivals(&self) -> impl Iterator<Item = GroupId> {
+        let among = if self.gauges.maxmemory_bytes() > 0 { Among::All } else { Among::Colocated };
+        self.others(among).map(|(group, _)| group)
+    }
+
+    /// Returns the limits that are set.
+    fn limits(&self) -> impl Iterator<Item = (u64, Among)> {
+        let limits = [
+            (self.configured_bytes_max, Among::Colocated),
+            (self.gauges.maxmemory_bytes(), Among::All),
+        ];
+        limits.into_iter().filter(|(limit, _)| *limit > 0)
     }
 
     /// Returns by how much the store may pass the lower of its limits for a while.
@@ -119,8 +139,7 @@ impl MemoryLimits {
     }
 
     fn lower_limit_bytes(&self) -> Option<u64> {
-        let limits = [self.configured_bytes_max, self.gauges.maxmemory_bytes()];
-        limits.into_iter().filter(|limit| *limit > 0).min()
+        self.limits().map(|(limit, _)| limit).min()
     }
 
     /// Returns the order in which a full store evicts keys; `None` if it refuses writes instead.

@@ -260,6 +260,10 @@ impl Groups for RoutingTable {
         }
         attempt
     }
+
+    fn refresh(&self, group: GroupId, deadline: Instant) -> bool {
+        self.handle(group).is_some_and(|handle| handle.wait_until_current(deadline).is_ok())
+    }
 }
 
 fn distance(handle: &GroupHandle) -> impl Ord + use<> {

@@ -53,6 +53,10 @@ pub(crate) trait Groups: Send + Sync {
 
     /// Makes one attempt. After a write, the group's gauges on this node show its effect.
     fn attempt(&self, group: GroupId, request: &Request) -> Attempt;
+
+    /// Waits until the group's gauges on this node show all that was committed before the call.
+    /// Returns whether they do.
+    fn refresh(&self, group: GroupId, deadline: Instant) -> bool;
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,6 +96,30 @@ impl Evictor {
             times.record(gauges.revision(), now_ms);
             all.insert(group, times);
         }
+    }
+
+    /// Brings this node's figures of the partitions that share a limit up to date. It waits for no
+    /// missing partition, and one that is late becomes missing.
+    pub fn refresh_sizes(&self, memory: &MemoryLimits) {
+        let Some(groups) = self.links.get().and_then(|links| links.groups.upgrade()) else {
+            return;
+        };
+        let deadline = Instant::now() + DURATION_MAX;
+        let refresh = |group| {
+            let groups = groups.clone();
+            (group, spawn_named("refresh-size", move || groups.refresh(group, deadline)))
+        };
+        let present = memory.rivals().filter(|group| !self.is_missing(*group, &*groups));
+        for (group, task) in Vec::from_iter(present.map(refresh)) {
+            if !matches!(task.join(), Ok(true)) && Instant::now() >= deadline {
+                self.missing_until.lock().insert(group, Instant::now() + MISSING_FOR);
+            }
+        }
+    }
+
+    fn is_missing(&self, group: GroupId, groups: &dyn Groups) -> bool {
+        let until = self.missing_until.lock().get(&group).copied();
+        until.is_some_and(|until| Instant::now() < until) || !groups.has_leader(group)
     }
 
     /// Makes room for the group of `own`, whose limits are `memory`.
@@ -186,9 +214,7 @@ impl Round<'_> {
     }
 
     fn is_missing(&self, group: GroupId) -> bool {
-        let until = self.evictor.missing_until.lock().get(&group).copied();
-        let has_failed = until.is_some_and(|until| Instant::now() < until);
-        !self.is_own(group) && (has_failed || !self.groups.has_leader(group))
+        !self.is_own(group) && self.evictor.is_missing(group, &*self.groups)
     }
 
     /// Draws enough candidates to free `wanted_bytes` with keys of the mean size.

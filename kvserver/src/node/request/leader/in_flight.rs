@@ -50,6 +50,11 @@ impl InFlight {
         self.wait_for(ALL_BYTES, leader)
     }
 
+    /// Returns by how much the writes in progress may grow the store, as far as that is known.
+    pub fn expected_bytes(&self) -> u64 {
+        *self.bytes.lock() % ALL_BYTES
+    }
+
     #[inline(never)] // Its frame would deepen the stack of every connection.
     fn wait_for(&self, bytes: u64, leader: &Leader) -> Reservation<'_> {
         let is_full = |held: &mut u64| *held > 0 && *held + bytes > leader.memory.allowance_bytes();

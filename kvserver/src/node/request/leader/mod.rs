@@ -3,6 +3,7 @@
 //! It makes one attempt. On another node that attempt fails with `NotLeader`. Small requests that
 //! arrive together form a bundle, which takes one log entry or one read; see `bundles.rs`.
 
+mod credit;
 mod in_flight;
 mod read;
 mod turns;
@@ -17,6 +18,7 @@ use squall_client::latency::{Latencies, Stage};
 use squall_kvserver_core::command::Batch;
 use squall_kvserver_frontend::sync::StdMutex;
 
+use self::credit::Credit;
 use self::in_flight::InFlight;
 pub(crate) use self::write::Write;
 use super::eviction::{Eviction, Evictor};
@@ -31,6 +33,7 @@ pub(crate) struct Leader {
     value_bytes_max: u64,
     pub evictor: Arc<Evictor>,
     in_flight: InFlight,
+    credit: Credit,
     /// Held during an eviction, so that concurrent writes wait for it instead of starting their
     /// own.
     evicting: StdMutex<()>,
@@ -47,6 +50,7 @@ impl Leader {
             value_bytes_max: settings.value_bytes_max,
             evictor,
             in_flight: InFlight::default(),
+            credit: Credit::default(),
             evicting: StdMutex::default(),
             reads: Bundler::default(),
             writes: shared.node.write_bundler(shared.partition.group),

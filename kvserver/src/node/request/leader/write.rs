@@ -292,13 +292,19 @@ impl Leader {
         let gauges = &self.shared.gauges;
         let is_bounded =
             self.memory.is_limited() && !is_full && gauges.level() >= features::DELIVERIES;
-        let admitted = || gauges.counted_bytes().saturating_add(self.memory.allowance_bytes());
+        let admitted = || {
+            let allowed = gauges.counted_bytes().saturating_add(self.memory.allowance_bytes());
+            self.credit.end_bytes(self).map_or(allowed, |end_bytes| allowed.min(end_bytes))
+        };
         let memory = LeaderMemory { is_full, bytes_max: self.memory.configured_bytes_max() };
         Admission { memory, bytes_max: is_bounded.then(admitted).and_then(NonZeroU64::new) }
     }
 
     /// Evicts keys from a full store, if one of `batches` may need memory.
-    fn make_room<'a>(&self, batches: impl Iterator<Item = &'a Batch>) -> Memory {
+    fn make_room<'a>(&self, batches: impl Iterator<Item = &'a Batch> + Clone) -> Memory {
+        if self.memory.is_limited() && batches.clone().any(may_need_memory) {
+            self.credit.renew_if_short(self);
+        }
         let Some(reason) = self.memory.refusal() else { return Memory::Available };
         let needy = Vec::from_iter(batches.filter(|batch| may_need_memory(batch)));
         // Perhaps nothing can be evicted now. A write that meets the lock is admitted again after
