@@ -98,7 +98,7 @@ pub use refusal::{Refusal, refusal_reply};
 pub use script::is_step_limit_error;
 pub(crate) use script_host::Obstacle;
 use script_host::ScriptCost;
-pub use script_host::ScriptObserver;
+pub use script_host::{ScriptFlush, ScriptObserver};
 pub use shortage::Shortage;
 pub use spec::{Action, Spec};
 pub use squall_api::cost::{LONG_COST, is_large_message, size_cost};

@@ -39,6 +39,20 @@ pub trait ScriptObserver: Sync {
     fn exceeded_quota(&self, caller: &Caller);
     /// Follows a script that has used more than one slot of whole databases.
     fn crossed(&self, _footprint: &Footprint) {}
+    /// Follows a script that has flushed or swapped databases, and was not undone.
+    #[doc(hidden)]
+    fn flushed(&self, _flush: &ScriptFlush) {}
+}
+
+/// A script's `FLUSHALL`, `FLUSHDB` or `SWAPDB`.
+#[doc(hidden)]
+pub struct ScriptFlush<'a> {
+    pub caller: Option<&'a Caller>,
+    pub now_ms: u64,
+    pub database: u8,
+    pub call: &'a Call,
+    /// The script has run on a stage, so its transaction may still fail.
+    pub is_draft: bool,
 }
 
 /// How many elements a script is charged for a command, beyond those in its arguments and its
@@ -106,6 +120,8 @@ pub(super) struct StoreHost<'a, 'b, 'd> {
     footprint: Footprint,
     /// It has tried to use what is locked or elsewhere, and must be undone. This is its reply.
     misplaced: Option<Frame>,
+    /// Each with its database. The observer gets them once the script can no longer be undone.
+    flushes: Vec<(u8, Call)>,
 }
 
 impl<'a, 'b, 'd> StoreHost<'a, 'b, 'd> {
@@ -121,6 +137,7 @@ impl<'a, 'b, 'd> StoreHost<'a, 'b, 'd> {
         Self {
             footprint,
             misplaced: None,
+            flushes: Vec::new(),
             first_random: db.random,
             quota_error: db.quota_error(),
             denies_growth: false,
@@ -149,10 +166,20 @@ impl<'a, 'b, 'd> StoreHost<'a, 'b, 'd> {
             {
                 observer.crossed(&self.footprint);
             }
+            self.report_flushes();
             return None;
         };
         self.roll_back();
         Some(reply)
+    }
+
+    fn report_flushes(&self) {
+        let Some(observer) = self.db.observer else { return };
+        for &(database, ref call) in &self.flushes {
+            let caller = self.db.client.map(|client| client.caller);
+            let (now_ms, is_draft) = (self.db.now_ms, self.drafts.is_some());
+            observer.flushed(&ScriptFlush { caller, now_ms, database, call, is_draft });
+        }
     }
 
     /// Ends the script before a call that its partition cannot run.
@@ -310,6 +337,11 @@ impl<'a, 'b, 'd> StoreHost<'a, 'b, 'd> {
         let written_bytes: usize = if writes { call.args.iter().map(Bytes::len).sum() } else { 0 };
         let grown_bytes = self.db.store.bytes().saturating_sub(bytes_before) as usize;
         self.steps += written_bytes.max(grown_bytes);
+        if (call.spec.has(flag::FLUSHES) || call.spec.action.reach == Reach::Swap)
+            && !reply.is_error()
+        {
+            self.flushes.push((self.db.store.selected_index() as u8, call.clone()));
+        }
         if let Some(observer) = self.db.observer {
             observer.ran(self.db.store, call, &reply);
         }
@@ -378,6 +410,7 @@ impl Host for StoreHost<'_, '_, '_> {
         }
         self.db.random = self.first_random;
         self.has_written = false;
+        self.flushes.clear();
         self.steps = 0;
     }
 }
