@@ -43,6 +43,8 @@ pub(crate) struct Paths {
     pub certificate: PathBuf,
     pub key: PathBuf,
     pub authority: PathBuf,
+    /// Further CAs, which sign only the certificates of an application's clients.
+    pub client_authority: Option<PathBuf>,
 }
 
 /// The content of the files. Unlike their times, it also shows that a link has another target.
@@ -51,6 +53,7 @@ struct Content {
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
     authorities: Vec<CertificateDer<'static>>,
+    client_authorities: Option<Vec<CertificateDer<'static>>>,
 }
 
 impl Paths {
@@ -61,6 +64,11 @@ impl Paths {
             chain: read_certificates(&self.certificate)?,
             key: PrivateKeyDer::from_pem_file(&self.key).map_err(no_key)?,
             authorities: read_certificates(&self.authority)?,
+            client_authorities: self
+                .client_authority
+                .as_deref()
+                .map(read_certificates)
+                .transpose()?,
         }))
     }
 }
@@ -80,6 +88,9 @@ fn unusable(path: &Path, problem: &dyn std::fmt::Display) -> TlsError {
 pub(crate) struct Loaded {
     pub with_client_auth: Arc<ServerConfig>,
     pub without_client_auth: Arc<ServerConfig>,
+    /// These two also trust the CAs of [`Paths::client_authority`].
+    pub with_optional_user_auth: Arc<ServerConfig>,
+    pub with_user_auth: Arc<ServerConfig>,
     pub client: Arc<ClientConfig>,
     pub expiry: Option<Expiry>,
     content: Arc<Content>,
@@ -90,7 +101,7 @@ pub(crate) struct Loaded {
 
 impl Loaded {
     fn new(content: Arc<Content>, paths: &Paths) -> Result<Loaded, TlsError> {
-        let Content { chain, key, authorities } = &*content;
+        let Content { chain, key, authorities, client_authorities } = &*content;
         let bad_certificate = |error| match error {
             rustls::Error::InconsistentKeys(_) => {
                 let problem = format!("it does not belong to the key in {}", paths.key.display());
@@ -102,12 +113,22 @@ impl Loaded {
         for root in authorities {
             roots.add(root.clone()).map_err(|error| unusable(&paths.authority, &error))?;
         }
+        let mut user_roots = roots.clone();
+        let user_path = paths.client_authority.as_ref().unwrap_or(&paths.authority);
+        for root in client_authorities.iter().flatten() {
+            user_roots.add(root.clone()).map_err(|error| unusable(user_path, &error))?;
+        }
         let roots = Arc::new(roots);
         #[expect(deprecated, reason = "post-quantum key exchange needs a C++ toolchain")]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let members = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone())
             .build()
             .map_err(|error| unusable(&paths.authority, &error))?;
+        let users =
+            WebPkiClientVerifier::builder_with_provider(user_roots.into(), provider.clone());
+        let optional_users = users.clone().allow_unauthenticated().build();
+        let optional_users = optional_users.map_err(|error| unusable(user_path, &error))?;
+        let users = users.build().map_err(|error| unusable(user_path, &error))?;
         let server = |clients| {
             ServerConfig::builder_with_provider(provider.clone())
                 .with_safe_default_protocol_versions()?
@@ -126,6 +147,8 @@ impl Loaded {
             with_client_auth: server(members.clone()).map_err(bad_certificate)?,
             without_client_auth: server(WebPkiClientVerifier::no_client_auth())
                 .map_err(bad_certificate)?,
+            with_optional_user_auth: server(optional_users).map_err(bad_certificate)?,
+            with_user_auth: server(users).map_err(bad_certificate)?,
             client: client().map_err(bad_certificate)?,
             expiry: Expiry::of(chain, authorities),
             content,

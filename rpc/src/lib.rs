@@ -65,6 +65,7 @@ mod stream;
 pub mod sync;
 pub mod tls;
 mod write_half;
+mod x509;
 
 pub use client::Client;
 pub use config::{BODY_BYTES_MAX_DEFAULT, ClientConfig, ServerConfig};
@@ -73,6 +74,8 @@ pub use error::{CloseReason, RpcError, Status, StatusCode};
 pub use handshake::{LocalIdentity, PROTOCOL_VERSION, PROTOCOL_VERSION_MIN, PeerIdentity};
 pub use method::Method;
 pub use metrics::RpcMetrics;
+#[doc(hidden)]
+pub use server::ConnectionEvent;
 pub use server::{CallContext, Handler, Server};
 
 /// The `trace_id` of a call that belongs to no trace.

@@ -45,6 +45,21 @@ pub struct CallContext {
     pub trace_id: u64,
 }
 
+/// A step in the life of a connection.
+#[derive(Debug)]
+#[doc(hidden)]
+pub enum ConnectionEvent {
+    /// Precedes its first request. `name` is the common name in the peer's certificate.
+    Admitted {
+        peer: PeerIdentity,
+        name: Option<Vec<u8>>,
+    },
+    Refused(Code),
+    TlsFailed,
+    /// Follows its last request.
+    Ended,
+}
+
 /// The application behind a server, shared by all its connections.
 pub trait Handler: Send + Sync {
     /// Returns whether the cluster also has this id, as it does while its peers change to a new
@@ -78,6 +93,12 @@ pub trait Handler: Send + Sync {
     #[doc(hidden)]
     fn placer(&self) -> Box<dyn FnMut(Method) + '_> {
         Box::new(|_| ())
+    }
+
+    /// Follows the connection from `addr`, in that connection's task. It must not panic.
+    #[doc(hidden)]
+    fn observe(&self, addr: SocketAddr, event: ConnectionEvent) {
+        let _ = (addr, event);
     }
 }
 
@@ -298,6 +319,7 @@ impl Shared {
         };
         log::log!(level, "rpc: connection from {} ended: {reason}", connection.addr);
         drop(connection.in_flight.wait_for(|count| count.requests == 0));
+        self.handler.observe(connection.addr, ConnectionEvent::Ended);
         self.state.lock().connections.remove(&id);
         self.changed.notify_all();
     }
@@ -310,6 +332,9 @@ impl Shared {
     ) -> CloseReason {
         let deadline = Instant::now() + self.config.handshake_timeout;
         if let Err(reason) = stream.accept(self.config.tls.as_ref(), deadline) {
+            if reason == CloseReason::Tls {
+                self.handler.observe(connection.addr, ConnectionEvent::TlsFailed);
+            }
             return reason;
         }
         let mut reader = FrameReader::new(stream.clone(), self.config.body_bytes_max);
@@ -365,12 +390,15 @@ impl Shared {
         });
         match checked {
             Ok(peer) => {
+                let name = stream.peer_name();
+                self.handler.observe(connection.addr, ConnectionEvent::Admitted { peer, name });
                 connection.greeted.store(true, Ordering::Relaxed);
                 handshake::send_hello(stream, &local, self.config.idle_timeout)?;
                 Ok((peer, handshake::heartbeat_interval(&hello)))
             }
             Err(refusal) => {
                 log::warn!("rpc: refusing {}: {}", connection.addr, refusal.message);
+                self.handler.observe(connection.addr, ConnectionEvent::Refused(refusal.code));
                 handshake::send_goaway(stream, &refusal)?;
                 Err(CloseReason::PeerRefused(refusal.code))
             }

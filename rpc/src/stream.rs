@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::error::CloseReason;
-use crate::tls::{Admission, Stream, Tls, is_timeout};
+use crate::tls::{Admission, NameField, Stream, Tls, is_timeout};
 
 /// A connection, shared by its reader task, its writer task and its owner.
 #[derive(Debug, Clone)]
@@ -81,6 +81,11 @@ impl TimedStream {
             }
         })?;
         self.read_with_idle_timeout()
+    }
+
+    /// Returns the common name in the peer's certificate.
+    pub(crate) fn peer_name(&self) -> Option<Vec<u8>> {
+        self.stream.peer_names(NameField::CommonName).pop()
     }
 
     /// Ends the connection; reads and writes in progress return immediately.

@@ -11,12 +11,13 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use rustls::pki_types::ServerName;
-use rustls::{ClientConnection, Connection, ServerConnection};
+use rustls::{ClientConnection, Connection, ServerConfig, ServerConnection};
 
-use crate::certificates::{Certificates, Paths};
+use crate::certificates::{Certificates, Loaded, Paths};
 pub use crate::certificates::{TlsError, Watcher};
 pub use crate::expiry::Expiry;
 use crate::sync::Mutex;
+use crate::x509::Fields;
 
 const INPUT_BYTES: usize = 16 * 1024;
 /// The first byte from a TLS client. No request of RPC, RESP or HTTP begins with it.
@@ -31,6 +32,36 @@ pub struct Tls {
     certificates: Arc<Certificates>,
     names: BTreeMap<IpAddr, String>,
     mode: Mode,
+    user_auth: UserAuth,
+}
+
+/// What [`Stream::accept_user`] requests of a client, and which of its names count.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[doc(hidden)]
+pub struct UserAuth {
+    pub certificate: Demand,
+    pub name: Option<NameField>,
+}
+
+/// Whether a client must present a certificate.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[doc(hidden)]
+pub enum Demand {
+    /// The server requests none.
+    #[default]
+    No,
+    /// The server verifies one that the client presents.
+    Optional,
+    Yes,
+}
+
+/// Where a certificate names its owner.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[doc(hidden)]
+pub enum NameField {
+    CommonName,
+    /// The URIs among the subject's alternative names.
+    Uri,
 }
 
 /// Which connections are encrypted. Peers in the same or in adjacent modes can connect, and so can
@@ -70,10 +101,36 @@ impl Tls {
     /// # Blocking
     /// Suspends the fiber while it reads the files.
     pub fn load(certificate: &Path, key: &Path, authority: &Path) -> Result<Tls, TlsError> {
-        let paths =
-            Paths { certificate: certificate.into(), key: key.into(), authority: authority.into() };
-        let certificates = Arc::new(Certificates::load(paths)?);
-        Ok(Tls { certificates, names: BTreeMap::new(), mode: Mode::Require })
+        Tls::load_with_client_authority(certificate, key, authority, None)
+    }
+
+    /// As [`Tls::load`], with further CAs that only [`Stream::accept_user`] trusts.
+    #[doc(hidden)]
+    pub fn load_with_client_authority(
+        certificate: &Path,
+        key: &Path,
+        authority: &Path,
+        client_authority: Option<&Path>,
+    ) -> Result<Tls, TlsError> {
+        let certificates = Arc::new(Certificates::load(Paths {
+            certificate: certificate.into(),
+            key: key.into(),
+            authority: authority.into(),
+            client_authority: client_authority.map(Into::into),
+        })?);
+        let user_auth = UserAuth::default();
+        Ok(Tls { certificates, names: BTreeMap::new(), mode: Mode::Require, user_auth })
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_user_auth(self, user_auth: UserAuth) -> Tls {
+        Tls { user_auth, ..self }
+    }
+
+    #[doc(hidden)]
+    pub fn user_auth(&self) -> UserAuth {
+        self.user_auth
     }
 
     /// Reads the files again, for the new connections of all clones. Returns whether they have
@@ -178,16 +235,47 @@ impl Stream {
     /// # Blocking
     /// Suspends the fiber until the handshake ends, or `deadline`.
     pub fn accept(&self, tls: &Tls, admission: Admission, deadline: Instant) -> io::Result<()> {
+        self.accept_with(tls, deadline, |certificates| match admission {
+            Admission::Members => &certificates.with_client_auth,
+            Admission::Anybody => &certificates.without_client_auth,
+        })
+    }
+
+    /// As [`Stream::accept`], for the clients that [`Tls::user_auth`] admits.
+    #[doc(hidden)]
+    pub fn accept_user(&self, tls: &Tls, deadline: Instant) -> io::Result<()> {
+        self.accept_with(tls, deadline, |certificates| match tls.user_auth.certificate {
+            Demand::No => &certificates.without_client_auth,
+            Demand::Optional => &certificates.with_optional_user_auth,
+            Demand::Yes => &certificates.with_user_auth,
+        })
+    }
+
+    fn accept_with(
+        &self,
+        tls: &Tls,
+        deadline: Instant,
+        choose: impl FnOnce(&Loaded) -> &Arc<ServerConfig>,
+    ) -> io::Result<()> {
         if tls.mode != Mode::Require && !self.is_handshake_next(deadline)? {
             return Ok(());
         }
-        let certificates = tls.certificates.for_handshake();
-        let config = match admission {
-            Admission::Members => &certificates.with_client_auth,
-            Admission::Anybody => &certificates.without_client_auth,
-        };
-        let connection = ServerConnection::new(Arc::clone(config)).map_err(io::Error::other)?;
+        let config = Arc::clone(choose(&tls.certificates.for_handshake()));
+        let connection = ServerConnection::new(config).map_err(io::Error::other)?;
         self.handshake(connection.into(), deadline)
+    }
+
+    /// Returns the names in the certificate that the handshake has verified, if there was one.
+    #[doc(hidden)]
+    pub fn peer_names(&self, field: NameField) -> Vec<Vec<u8>> {
+        let Some(session) = self.session.get() else { return Vec::new() };
+        let connection = session.connection.lock();
+        let own = connection.peer_certificates().and_then(<[_]>::first);
+        let names = own.and_then(|own| Fields::read(own)).and_then(|fields| match field {
+            NameField::CommonName => Some(vec![fields.common_name()?]),
+            NameField::Uri => fields.uris(),
+        });
+        names.into_iter().flatten().map(Vec::from).collect()
     }
 
     /// Waits for the client's first byte. A silent client is plain, as an idle one of a pool is: a
