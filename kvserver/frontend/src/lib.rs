@@ -65,7 +65,7 @@ pub use self::settings::{FrontEndOptions, NodeLimits};
 pub use self::shared::{
     ApplyObserver, Backlog, BroadcastRequest, Completed, FixedWorkers, KeyPage, KeyRequest,
     KeyStep, MAIN_WORKER, MovableTask, Notice, NoticePage, Outcomes, PerWorker, SharedState,
-    TaskKind, VACANCY_RELIED_ON, Workers, return_to_main_worker, serving_workers,
+    TaskKind, VACANCY_RELIED_ON, Workers, audit, return_to_main_worker, serving_workers,
 };
 pub use self::topology::{
     Claim, ClientAddresses, Leaders, LedSlots, Member, OwnSlots, Port, Topology,

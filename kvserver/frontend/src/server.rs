@@ -10,11 +10,12 @@ use std::time::{Duration, Instant};
 
 use socket2::{SockRef, TcpKeepalive};
 use squall_rpc::listener::AcceptWaker;
-use squall_rpc::tls::{Admission, Stream};
+use squall_rpc::tls::Stream;
 
 use super::clients::{Client, Dismissal, OutputBuffer};
 use super::serve::serve;
 use super::settings::Tunable;
+use super::shared::audit::{Actor, Event, Line, Outcome};
 use super::shared::{MovableTask, TaskKind};
 use super::{Addresses, Connection, FrontEnd, Port, UnixSocket};
 use crate::sync::{Condvar, StdMutex};
@@ -273,7 +274,7 @@ fn spawn_connection(
         // Before the TLS handshake, which is long.
         front.shared.workers.follow(&mut task);
         let result = encrypt(&stream, &addresses, &front).and_then(|()| match refusal {
-            Some(refusal) => (&*stream).write_all(refusal.as_bytes()),
+            Some(refusal) => refuse(&stream, &addresses, &front, &refusal),
             None => serve_socket(&stream, addresses, &front, task),
         });
         if let Err(error) = result {
@@ -297,6 +298,20 @@ fn refusal(front: &FrontEnd, peer: SocketAddr, connections: usize) -> Option<Str
     })
 }
 
+#[cold]
+fn refuse(mut stream: &Stream, to: &Addresses, front: &FrontEnd, error: &str) -> io::Result<()> {
+    audit_refusal(front, to, if error.starts_with("-DENIED") { "DENIED" } else { "LIMIT" });
+    stream.write_all(error.as_bytes())
+}
+
+#[cold]
+fn audit_refusal(front: &FrontEnd, addresses: &Addresses, code: &str) {
+    if let Some(audit) = &front.shared.audit {
+        let actor = Actor::at(addresses.peer, addresses.port.into());
+        audit.add(Line::new(Event::Refusal, actor, Outcome::Refused(code.into())));
+    }
+}
+
 /// Runs the TLS handshake, if TLS is configured and the connection can leave the host.
 #[inline(never)] // Its frame would deepen the stack of every connection.
 fn encrypt(stream: &Stream, addresses: &Addresses, front: &FrontEnd) -> io::Result<()> {
@@ -304,7 +319,12 @@ fn encrypt(stream: &Stream, addresses: &Addresses, front: &FrontEnd) -> io::Resu
         return Ok(());
     }
     let Some(tls) = &front.options().tls else { return Ok(()) };
-    stream.accept(tls, Admission::Anybody, Instant::now() + HANDSHAKE_MAX)?;
+    stream.accept_user(tls, Instant::now() + HANDSHAKE_MAX).inspect_err(|error| {
+        // A health check that only connects ends with another error.
+        if error.kind() == io::ErrorKind::InvalidData {
+            audit_refusal(front, addresses, "TLS");
+        }
+    })?;
     stream.socket().set_read_timeout(None)
 }
 
@@ -317,6 +337,7 @@ fn serve_socket(
     let (client, mut writer) = register(stream, addresses, front)?;
     let mut connection = Connection::new(front, &mut writer, Arc::clone(&client));
     connection.task = Some(task);
+    connection.present_certificate();
     let result = serve(&mut connection, &mut &*client);
     drop(connection);
     writer.finish();

@@ -135,7 +135,7 @@ impl Node {
     /// [has diverged](NodeError::is_diverged).
     pub fn wait(&self) -> Result<(), NodeError> {
         let stopped = |source| NodeError::Stopped { id: self.context().id, source };
-        self.parts.partitions.wait().map_err(stopped)
+        self.parts.partitions.wait().map_err(stopped).inspect_err(|_| self.close_audit_log())
     }
 
     /// Stops gracefully: transfers leadership, drains requests and closes the files.
@@ -153,7 +153,12 @@ impl Node {
         admin.stop();
         history.save();
         rpc.shutdown_with(|| partitions.stop());
+        self.close_audit_log();
         log::info!("node {id} has stopped");
+    }
+
+    fn close_audit_log(&self) {
+        self.context().front_state.audit.iter().for_each(|audit| audit.close());
     }
 
     /// Returns the members that may have left this node behind in a takeover: those at other sites,

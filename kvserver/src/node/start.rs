@@ -282,6 +282,9 @@ fn start_background_tasks(admin: &Arc<Admin>) {
     if admin.config.settings.tls.is_some() {
         spawn("certificates", |admin| upkeep::watch_certificates(&admin.root, &admin.config));
     }
+    if admin.node.front_state.audit.is_some() {
+        spawn("audit", |admin| upkeep::write_audit_log(&admin.root));
+    }
     // Operators know the history's task by this name in `/fibers`.
     spawn("monitor", |admin| {
         admin.history.record(&admin.partitions.table, &admin.front_end, &admin.config.settings);

@@ -8,14 +8,14 @@ use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 
-use squall_rpc::tls::{Mode, Tls};
+use squall_rpc::tls::{Demand, Mode, NameField, Tls, UserAuth};
 
 use super::given::Given;
 use super::problem::{Problem, Problems};
 use super::raw::RawSetting;
 use super::{Password, Settings};
 
-pub(super) const KEYS: [&str; 9] = [
+pub(super) const KEYS: [&str; 12] = [
     "password",
     "password_file",
     "second_password",
@@ -25,6 +25,9 @@ pub(super) const KEYS: [&str; 9] = [
     "tls_key",
     "tls_ca_certificate",
     "tls_mode",
+    "tls_auth_clients",
+    "tls_auth_clients_user",
+    "tls_client_ca_certificate",
 ];
 /// These can only be loaded together.
 const TLS_FILES: [&str; 3] = ["tls_certificate", "tls_key", "tls_ca_certificate"];
@@ -77,8 +80,11 @@ impl Reader<'_> {
             transition.passwords.extend(settings.password.take());
         }
         let tls_mode = self.mode("tls_mode");
+        let user_auth = self.user_auth();
+        let user_auth = self.problems.keep(user_auth).unwrap_or_default();
         let tls = self.load_tls();
-        settings.tls = self.problems.keep(tls).flatten().map(|tls| tls.with_mode(tls_mode));
+        let tls = self.problems.keep(tls).flatten();
+        settings.tls = tls.map(|tls| tls.with_mode(tls_mode).with_user_auth(user_auth));
 
         let passwords = &["password", "password_file"][..];
         for (name, is_lenient, needed) in [
@@ -86,6 +92,9 @@ impl Reader<'_> {
             ("second_password_file", true, passwords),
             ("password_mode", password_mode != Mode::Require, passwords),
             ("tls_mode", tls_mode != Mode::Require, &TLS_FILES),
+            ("tls_auth_clients", false, &TLS_FILES),
+            ("tls_auth_clients_user", false, &TLS_FILES),
+            ("tls_client_ca_certificate", false, &TLS_FILES),
         ] {
             let Some(setting) = self.given.of_cluster(name) else { continue };
             if !needed.iter().any(|name| self.given.of_cluster(name).is_some()) {
@@ -153,6 +162,41 @@ impl Reader<'_> {
         }
     }
 
+    /// Reads what the Redis ports request of a client's certificate. The values are Redis's.
+    fn user_auth(&self) -> Result<UserAuth, Problem> {
+        let name = match self.given.of_cluster("tls_auth_clients_user") {
+            None => None,
+            Some(setting) => match setting.value.to_ascii_lowercase().as_str() {
+                "off" => None,
+                "cn" => Some(NameField::CommonName),
+                "uri" => Some(NameField::Uri),
+                _ => return Err(setting.malformed("write `CN`, `URI` or `off`")),
+            },
+        };
+        let certificate = match self.given.of_cluster("tls_auth_clients") {
+            None if name.is_some() => Demand::Optional,
+            None => Demand::No,
+            Some(setting) => match setting.value.to_ascii_lowercase().as_str() {
+                "no" if name.is_some() => {
+                    return Err(setting.problem(
+                        "tls_auth_clients_user needs a certificate; write `optional` or `yes`",
+                    ));
+                }
+                "no" => Demand::No,
+                "optional" => Demand::Optional,
+                "yes" => Demand::Yes,
+                _ => return Err(setting.malformed("write `no`, `optional` or `yes`")),
+            },
+        };
+        match self.given.of_cluster("tls_client_ca_certificate") {
+            Some(setting) if certificate == Demand::No => Err(setting.problem(
+                "no client is asked for a certificate; set tls_auth_clients or \
+                 tls_auth_clients_user",
+            )),
+            _ => Ok(UserAuth { certificate, name }),
+        }
+    }
+
     /// Loads the certificates, if the file names them.
     fn load_tls(&self) -> Result<Option<Tls>, Problem> {
         let files = TLS_FILES.map(|name| self.given.of_cluster(name));
@@ -162,8 +206,16 @@ impl Reader<'_> {
             return Err(first.problem(format!("encryption needs all three of {keys}")));
         };
         let path = |file: &RawSetting| self.folder.join(&file.value);
-        let tls = Tls::load(&path(certificate), &path(key), &path(authority)).map_err(|error| {
-            let at_fault = [key, authority].into_iter().find(|file| path(file) == error.path());
+        let of_clients = self.given.of_cluster("tls_client_ca_certificate");
+        let loaded = Tls::load_with_client_authority(
+            &path(certificate),
+            &path(key),
+            &path(authority),
+            of_clients.map(path).as_deref(),
+        );
+        let tls = loaded.map_err(|error| {
+            let mut files = [key, authority].into_iter().chain(of_clients);
+            let at_fault = files.find(|file| path(file) == error.path());
             at_fault.unwrap_or(certificate).malformed(error.to_string())
         })?;
         Ok(Some(tls))

@@ -8,12 +8,12 @@ use squall_api::partitions::check_place_name;
 
 use super::FollowerRole;
 use super::address::is_host_name;
-use super::credentials;
 use super::logging::{LOG_LEVEL_DEFAULT, set_log_format, set_log_level};
 use super::problem::Problem;
 use super::raw::RawSetting;
 use super::settings::{NUMBERS, Number, SENTINEL_NAME_DEFAULT, ServerSettings, Settings};
 use super::units::{Unit, UnitError};
+use super::{audit, credentials};
 
 /// The defaults of OTLP over HTTP.
 const OTLP_PORT: u16 = 4318;
@@ -45,10 +45,15 @@ const SERVER_TEXT_KEYS: &[(&str, ServerSetter)] = &[
     ("backup_credentials_file", |server, value| {
         set_text(&mut server.backup_credentials_file, value)
     }),
+    ("audit_dir", |server, value| set_text(&mut server.audit.dir, value)),
+    ("audit_users", |server, value| audit::parse_patterns(value).map(|it| server.audit.users = it)),
+    ("audit_keys", |server, value| audit::parse_patterns(value).map(|it| server.audit.keys = it)),
+    ("audit_values", audit::set_values),
 ];
 
 /// The defaults of the keys that are no numbers, unless that is none.
 const TEXT_DEFAULTS: &[(&str, &str)] = &[
+    ("audit_values", "no"),
     ("cluster_id", "derived"),
     ("listen", "the node's address"),
     ("follower_role", "master"),
@@ -57,6 +62,8 @@ const TEXT_DEFAULTS: &[(&str, &str)] = &[
     ("password_mode", "require"),
     ("read_mode", "quorum"),
     ("sentinel_name", SENTINEL_NAME_DEFAULT),
+    ("tls_auth_clients", "by the next setting"),
+    ("tls_auth_clients_user", "off"),
     ("tls_mode", "require"),
     ("unix_socket_permissions", "by the umask"),
 ];

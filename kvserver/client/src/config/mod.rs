@@ -7,6 +7,7 @@
 //! `.toml`. The settings have the same names in both forms; `docs/configuration.md` lists them.
 
 mod address;
+mod audit;
 mod credentials;
 mod given;
 mod keys;
@@ -37,6 +38,8 @@ use squall_rpc::Endpoint;
 #[doc(hidden)]
 pub use address::MemberAddress;
 use address::UNRESOLVED;
+#[doc(hidden)]
+pub use audit::AuditSettings;
 #[doc(hidden)]
 pub use credentials::Transition;
 #[doc(hidden)]

@@ -16,7 +16,7 @@ use siphasher::sip::SipHasher13;
 use squall_rpc::tls::Tls;
 
 use super::logging::LOG_LEVEL_DEFAULT;
-use super::{FollowerRole, LogFormat, NodeSettings, Password, Transition};
+use super::{AuditSettings, FollowerRole, LogFormat, NodeSettings, Password, Transition};
 use crate::features::{LEVEL, LEVEL_FIRST};
 use crate::limits::{Limits, SessionLimits};
 
@@ -115,6 +115,9 @@ macro_rules! settings {
             pub backup_key_file: Option<PathBuf>,
             /// The file with the S3 credentials for that archive.
             pub backup_credentials_file: Option<PathBuf>,
+            /// The audit log.
+            #[doc(hidden)]
+            pub audit: AuditSettings,
             /// The settings of each node of the file, by id.
             pub nodes: BTreeMap<u64, NodeSettings>,
             /// What the node also accepts while the password or the use of TLS changes.
@@ -135,6 +138,7 @@ macro_rules! settings {
                     backup_url: None,
                     backup_key_file: None,
                     backup_credentials_file: None,
+                    audit: AuditSettings::default(),
                     nodes: BTreeMap::new(),
                     transition: Transition::default(),
                     $($server_field: $server_default,)+
@@ -225,6 +229,10 @@ settings! {
     /// The memory for values of a node, including the changed ones; the other values
     /// stay on disk. 0 keeps all values in memory.
     "hot_bytes_max" => hot_bytes_max = 0, 0..=1024 * 1024 * GIB;
+    /// With an audit_dir, the size at which a node begins a new file of its audit log.
+    "audit_file_bytes_max" => audit_file_bytes_max = 64 * MIB, 64 * KIB..=1024 * GIB;
+    /// The number of those files that a node keeps, including the current one.
+    "audit_files_max" => audit_files_max = 8, 2..=1000;
 }
 
 impl ServerSettings {

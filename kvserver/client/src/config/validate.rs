@@ -16,7 +16,7 @@ use super::nodes::RawNodes;
 use super::problem::{Problem, Problems};
 use super::raw::{Flaw, Format, RawSetting};
 use super::suggest::unknown_key;
-use super::{ClusterConfig, ConfigFile, ServerSettings, Settings, credentials, sites};
+use super::{ClusterConfig, ConfigFile, ServerSettings, Settings, audit, credentials, sites};
 
 /// Election timeouts last at least this many heartbeat intervals.
 const HEARTBEATS_PER_TIMEOUT_MIN: u64 = 3;
@@ -60,7 +60,10 @@ pub(super) fn validate(path: &Path, bytes: &[u8]) -> Validated {
     server.transition =
         credentials::Reader { given: &given, folder, problems: &mut problems }.read(&mut settings);
 
-    for path in [&mut server.backup_key_file, &mut server.backup_credentials_file] {
+    audit::lacking_dir(&given).for_each(|problem| problems.add(problem));
+    for path in
+        [&mut server.backup_key_file, &mut server.backup_credentials_file, &mut server.audit.dir]
+    {
         *path = path.take().map(|path| folder.join(path));
     }
 

@@ -28,6 +28,9 @@ cluster_id = "{id}"
 # tls_key = "node.key"
 # tls_ca_certificate = "ca.pem"
 
+# The directory in which each node writes its audit log: logins, refusals, flushes and changes.
+# audit_dir = "audit"
+
 # The address to bind to, if it is not the node's own, as in a container.
 # listen = "0.0.0.0"
 

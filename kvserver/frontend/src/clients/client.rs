@@ -107,9 +107,18 @@ pub struct SubscriptionCounts {
 #[derive(Clone, Debug)]
 pub struct Login {
     pub user: Bytes,
-    /// `None` for the implicit login as the default user.
-    pub password: Option<PasswordHash>,
+    pub proof: Proof,
     pub at: Instant,
+}
+
+/// What a client has shown to be its user.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Proof {
+    /// As in the implicit login as the default user.
+    Nothing,
+    Password(PasswordHash),
+    /// A verified certificate has the user's name.
+    Certificate,
 }
 
 impl SubscriptionCounts {

@@ -22,7 +22,9 @@ use squall_kvserver_core::host::paced;
 use squall_rpc::tls::Stream;
 
 pub use self::client::Addresses;
-pub(crate) use self::client::{Client, ClientState, Login, QueuedCommands, SubscriptionCounts};
+pub(crate) use self::client::{
+    Client, ClientState, Login, Proof, QueuedCommands, SubscriptionCounts,
+};
 use self::counters::Dismissals;
 pub(crate) use self::counters::{Dismissal, Traffic};
 pub(crate) use self::mailbox::{BlockedMail, Input, Mail, Pushed};

@@ -15,10 +15,11 @@ use bytes::Bytes;
 use squall_kvserver_core::command::acl::decode_users;
 use squall_kvserver_core::command::prelude::ensure;
 use squall_kvserver_core::command::{Call, Local, flag};
-use squall_kvserver_core::store::users::{DEFAULT_USER, Limit, PasswordHash};
+use squall_kvserver_core::store::users::{DEFAULT_USER, Limit};
 use squall_resp::Frame;
 
 use super::Connection;
+use crate::clients::Proof;
 use crate::shared::{DenialContext, NO_AUTH, Usage};
 
 /// Client libraries retry after this code.
@@ -32,8 +33,9 @@ impl Connection<'_> {
     }
 
     /// Authenticates the client, or leaves it as it was.
-    pub fn log_in(&mut self, name: &[u8], password: Option<PasswordHash>) -> Result<(), Frame> {
-        self.front.shared.access.log_in(&self.client, &mut self.identity, name, password)?;
+    pub fn log_in(&mut self, name: &[u8], proof: Proof) -> Result<(), Frame> {
+        self.front.shared.access.log_in(&self.client, &mut self.identity, name, proof)?;
+        self.certificate_names = Box::default();
         self.parser.set_authenticated(true);
         self.anonymous_reply_bytes = 0;
         Ok(())
@@ -41,9 +43,14 @@ impl Connection<'_> {
 
     /// Ends the login, and becomes the default user if that needs no password.
     pub fn log_out(&mut self) {
+        self.end_login();
+        _ = self.log_in(DEFAULT_USER, Proof::Nothing);
+    }
+
+    pub(super) fn end_login(&mut self) {
         self.client.state().login = None;
+        self.certificate_names = Box::default();
         self.forget_login();
-        _ = self.log_in(DEFAULT_USER, None);
     }
 
     fn forget_login(&mut self) {
@@ -95,12 +102,24 @@ impl Connection<'_> {
             return Ok(());
         }
         if !self.is_authenticated() {
-            ensure!(!self.is_closing, NO_AUTH);
-            self.log_in(DEFAULT_USER, None)?;
+            self.log_in_for(call)?;
         }
         let is_queued = self.transaction.is_queueing();
         self.permit(call, if is_queued { DenialContext::Multi } else { DenialContext::TopLevel })?;
         self.charge_request(call)
+    }
+
+    /// Logs in a client that sends `call` without a user, if it needs no password.
+    #[cold]
+    fn log_in_for(&mut self, call: &Call) -> Result<(), Frame> {
+        ensure!(!self.is_closing, NO_AUTH);
+        self.log_in_by_certificate()?;
+        if self.is_authenticated() {
+            return Ok(());
+        }
+        self.log_in(DEFAULT_USER, Proof::Nothing).inspect_err(|error| {
+            self.audit_refusal(call, if *error == NO_AUTH { "NOAUTH" } else { "LIMIT" });
+        })
     }
 
     /// Makes the connection's user as current as the check of `call` needs it.
@@ -132,6 +151,7 @@ impl Connection<'_> {
         let user = &self.identity.user;
         let Err(denial) = user.permit(call) else { return Ok(()) };
         self.front.shared.access.log_denial(&self.client, &user.name, &denial, context);
+        self.audit_refusal(call, "NOPERM");
         Err(denial.reply(&user.name))
     }
 
@@ -150,7 +170,10 @@ impl Connection<'_> {
             bytes: call.all().flat_map(|call| &call.args).map(Bytes::len).sum(),
         };
         let charged = meter.charge_request(user, usage);
-        self.is_throttled |= charged.is_err();
+        if charged.is_err() {
+            self.is_throttled = true;
+            self.audit_refusal(call, "LIMIT");
+        }
         charged
     }
 

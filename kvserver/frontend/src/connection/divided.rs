@@ -37,6 +37,10 @@ impl Connection<'_> {
                 self.reply_to(&calls, replies);
             }
             if pipeline.is_empty() || self.has_left || self.has_failed() {
+                // Some calls have run, although their replies are never written.
+                for (call, reply) in pipeline.into_iter().filter_map(|it| it.call.zip(it.reply)) {
+                    self.audit_calls(&[call], &[reply]);
+                }
                 return;
             }
             next = self.select_from_rest(&mut pipeline);

@@ -88,7 +88,9 @@ fn needs_log(outcome: &BatchOutcome) -> bool {
 impl Connection<'_> {
     /// Returns a batch of `calls` with the connection's settings.
     pub fn batch(&self, calls: Vec<Call>) -> Batch {
-        let needs_caller = self.needs_check_by_replicas(&calls) || self.caching.is_on();
+        let needs_caller = self.needs_check_by_replicas(&calls)
+            || self.caching.is_on()
+            || self.audits_scripts_of(&calls);
         let caller = needs_caller.then(|| {
             Arc::new(Caller {
                 run: self.front.shared.owner.run,

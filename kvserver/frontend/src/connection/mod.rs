@@ -12,9 +12,11 @@
 //!
 //! The other files handle special cases.
 
+mod audit;
 mod auth;
 mod blocking;
 mod caching;
+mod certificate;
 mod copying;
 mod delivery;
 mod divided;
@@ -44,6 +46,7 @@ use squall_api::partitions::GroupId;
 use squall_kvserver_core::command::{Call, Spec};
 use squall_resp::{Frame, Protocol};
 
+use self::audit::Audited;
 pub(super) use self::caching::{Caching, TrackingMode};
 pub(crate) use self::copying::Copying;
 #[cfg(test)]
@@ -79,6 +82,9 @@ pub(crate) struct Connection<'a> {
     pub database: u8,
     /// Invariant: the parser treats the client as authenticated exactly if this has a meter.
     pub identity: Identity,
+    /// The names in its certificate, while these may still log it in. Invariant: empty if it is
+    /// authenticated.
+    certificate_names: Box<[Vec<u8>]>,
     pub replies: Replies,
     /// `CLIENT NO-TOUCH` is off.
     pub touches_keys: bool,
@@ -121,6 +127,7 @@ pub(crate) struct Connection<'a> {
     /// A limit of the user has refused a call of this burst.
     is_throttled: bool,
     ended_commands: u64,
+    audited: Audited,
 
     // Output.
     out: ReplyWriter<&'a mut dyn Write>,
@@ -155,6 +162,7 @@ impl<'a> Connection<'a> {
             protocol: Protocol::Resp2,
             database: 0,
             identity: Identity { user, users_version: 0, meter: None },
+            certificate_names: Box::default(),
             replies: Replies::On,
             touches_keys: true,
             is_read_only: false,
@@ -177,6 +185,7 @@ impl<'a> Connection<'a> {
             has_waited_for_writes: false,
             is_throttled: false,
             ended_commands: 0,
+            audited: Audited::default(),
             out: ReplyWriter::new(writer),
             trailing: Vec::new(),
             anonymous_reply_bytes: 0,
@@ -365,6 +374,7 @@ impl<'a> Connection<'a> {
 impl Drop for Connection<'_> {
     fn drop(&mut self) {
         self.stop_receiving();
+        self.audit_departure();
         self.front.clients().unregister(&self.client);
     }
 }

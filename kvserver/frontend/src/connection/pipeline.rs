@@ -109,6 +109,7 @@ impl Connection<'_> {
             Some(_) => {}
         }
         let mut calls = self.pipeline.take();
+        self.audit_start(&calls);
         while !calls.is_empty() && !self.has_left {
             if let Err(error) = self.confirm_access(&calls) {
                 return self.reply_to(&calls, vec![error; calls.len()]);

@@ -11,9 +11,16 @@ use crate::settings::Tunable;
 use crate::shared::Completed;
 
 impl Connection<'_> {
+    /// Audits and counts calls that have just ended.
+    #[inline]
+    pub fn record(&mut self, calls: &[Call], replies: &[Frame]) {
+        self.audit_calls(calls, replies);
+        self.count(calls, replies);
+    }
+
     /// Counts calls that have just ended, and starts the clock for the next ones.
     #[inline(never)]
-    pub fn record(&mut self, calls: &[Call], replies: &[Frame]) {
+    pub fn count(&mut self, calls: &[Call], replies: &[Frame]) {
         let front = self.front;
         let now = Instant::now();
         let took = now.saturating_duration_since(self.session.received);

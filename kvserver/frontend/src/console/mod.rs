@@ -18,6 +18,7 @@ use squall_resp::{Frame, Protocol, error};
 
 use self::clip::Clip;
 pub use self::shell::{Consent, LineOutcome};
+use super::clients::Proof;
 use super::local::session;
 use super::serve::serve;
 use super::shared::DenialContext;
@@ -150,7 +151,7 @@ impl ConsoleRequest<'_> {
             if !self.front.shared.access.is_confirmed(connection.session.received) {
                 connection.try_fetch_users();
             }
-            connection.log_in(self.user.as_bytes(), None)?;
+            connection.log_in(self.user.as_bytes(), Proof::Nothing)?;
         } else {
             session::log_in(connection, self.user.as_bytes(), self.password.as_bytes())?;
         }

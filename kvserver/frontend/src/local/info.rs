@@ -374,6 +374,7 @@ fn refusals(report: &mut Report) {
         ("acl_access_denied_cmd", &denials.count("command")),
         ("acl_access_denied_key", &denials.count("key")),
         ("acl_access_denied_channel", &denials.count("channel")),
+        ("acl_access_denied_tls_cert", &denials.count("tls-cert")),
     ]);
 }
 

@@ -251,7 +251,7 @@ fn record(
     let count = calls.len().min(replies.len());
     for end in paced(stand_ins.range(..count)).copied().chain([count]) {
         if start < end {
-            connection.record(&calls[start..end], &replies[start..end]);
+            connection.count(&calls[start..end], &replies[start..end]);
         }
         start = end + 1;
     }
@@ -272,8 +272,12 @@ fn run_reads(
     stand_ins: &BTreeSet<usize>,
 ) -> Parsed<Vec<Frame>> {
     let batch = Arc::new(connection.batch(calls));
-    let replies =
-        if batch.calls.is_empty() { Vec::new() } else { connection.execute_all(&batch)? };
+    if batch.calls.is_empty() {
+        return Ok(Vec::new());
+    }
+    let reply = connection.execute_all(&batch).map_or_else(|error| error, Frame::Array);
+    connection.audit_exec(&batch.calls, &reply, stand_ins);
+    let Frame::Array(replies) = reply else { return Err(reply) };
     record(connection, &batch.calls, &replies, stand_ins);
     Ok(replies)
 }
@@ -300,12 +304,15 @@ fn run_guarded(
     let transaction = offload_if(guards.len() >= LONG_COST, || guarded(database, guards, calls))?;
     let may_cross = transaction.has(flag::LUA) && connection.may_cross();
     let batch = Arc::new(connection.batch(vec![transaction]).with_may_cross(may_cross));
-    let mut replies = match connection.execute_all(&batch)?.remove(0) {
+    let calls = &batch.calls[0].inner;
+    connection.audit_start(&batch.calls);
+    let reply = connection.execute_all(&batch).map_or_else(|error| error, |mut it| it.remove(0));
+    connection.audit_exec(calls, &reply, stand_ins);
+    let mut replies = match reply {
         Frame::Array(replies) => replies,
         Frame::Nil => return Ok(None),
         error => return Err(error),
     };
-    let calls = &batch.calls[0].inner;
     for (call, reply) in calls.iter().zip(&mut replies) {
         if publishes(call)
             && let Some(count) = receivers.next()

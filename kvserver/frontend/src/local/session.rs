@@ -14,6 +14,7 @@ use super::client::printable;
 use super::role::Role;
 use super::sentinel;
 use crate::Port;
+use crate::clients::Proof;
 use crate::connection::{Connection, Replies, Transaction};
 use crate::shared::WRONG_PASSWORD;
 
@@ -100,23 +101,29 @@ fn default_user_needs_password(connection: &mut Connection) -> Parsed<bool> {
 
 /// Authenticates the connection, and logs a wrong password.
 pub fn log_in(connection: &mut Connection, username: &[u8], password: &[u8]) -> Outcome {
-    let hash = Some(offload_if(password.len() >= LONG_BYTES, || hash_password(password)));
+    let result = check_password(connection, username, password);
+    connection.audit_login(username, &result);
+    result.map(|()| Frame::OK)
+}
+
+fn check_password(connection: &mut Connection, username: &[u8], password: &[u8]) -> Parsed<()> {
+    let hash = offload_if(password.len() >= LONG_BYTES, || hash_password(password));
     let access = &connection.front.shared.access;
     let users = access.users();
-    let is_accepted_here = users.get(username).is_some_and(|user| user.accepts(hash.as_ref()));
+    let is_accepted_here = users.get(username).is_some_and(|user| user.accepts(Some(&hash)));
     // This node's copy may lack a new password, or still have a revoked one.
     if !is_accepted_here {
         connection.load_users()?;
     } else if users.version > 0 && !access.is_confirmed(Instant::now()) {
         connection.try_fetch_users();
     }
-    let result = connection.log_in(username, hash);
+    let result = connection.log_in(username, Proof::Password(hash));
     if result == Err(WRONG_PASSWORD) {
         let peer = connection.client.show(connection.client.peer);
         log::warn!("Redis client {peer} failed to authenticate");
         access.log_failed_login(&connection.client, username);
     }
-    result.map(|()| Frame::OK)
+    result
 }
 
 /// `HELLO [protover [AUTH username password] [SETNAME name]]`
@@ -144,6 +151,7 @@ pub fn hello(connection: &mut Connection, args: &[Bytes]) -> Outcome {
             _ => return Err(error!("ERR Syntax error in HELLO option '{}'", text(option))),
         };
     }
+    connection.log_in_by_certificate()?;
     ensure!(
         connection.is_authenticated(),
         "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO \

@@ -25,7 +25,7 @@ use squall_resp::Frame;
 use super::denials::{DenialContext, DenialLog, Denied};
 use super::meter::Meter;
 use super::subscribers::Subscribers;
-use crate::clients::{Client, Clients, Login};
+use crate::clients::{Client, Clients, Login, Proof};
 use crate::sync::StdMutex;
 
 pub(crate) const NO_AUTH: Frame = Frame::error("NOAUTH Authentication required.");
@@ -148,11 +148,15 @@ impl Access {
         !self.is_confirmed(time) && is_revocable(&self.users(), user)
     }
 
-    /// Whether `client` may be `user` with this password. Without the file's password only local
+    /// Whether `client` may be `user` with this proof. Without the file's password only local
     /// clients connect, so only they may omit an optional one.
-    fn admits(&self, client: &Client, user: &User, password: Option<&PasswordHash>) -> bool {
+    fn admits(&self, client: &Client, user: &User, proof: &Proof) -> bool {
         let is_optional = self.is_password_optional && user.inherits_password && user.is_enabled();
-        user.accepts(password) || (is_optional && password.is_none() && client.is_on_this_host())
+        match proof {
+            Proof::Nothing => user.accepts(None) || (is_optional && client.is_on_this_host()),
+            Proof::Password(hash) => user.accepts(Some(hash)),
+            Proof::Certificate => user.is_enabled(),
+        }
     }
 
     /// Authenticates `client` and updates its `identity`, or leaves both as they were.
@@ -161,12 +165,12 @@ impl Access {
         client: &Client,
         identity: &mut Identity,
         name: &[u8],
-        password: Option<PasswordHash>,
+        proof: Proof,
     ) -> Result<(), Frame> {
         let users = self.users.lock();
-        let is_admitted = |user: &&Arc<User>| self.admits(client, user, password.as_ref());
+        let is_admitted = |user: &&Arc<User>| self.admits(client, user, &proof);
         let Some(user) = users.get(name).filter(is_admitted) else {
-            return Err(if password.is_some() { WRONG_PASSWORD } else { NO_AUTH });
+            return Err(if proof == Proof::Nothing { NO_AUTH } else { WRONG_PASSWORD });
         };
         let mut meters = self.meters.lock();
         let meter = meters.entry(user.name.clone()).or_default();
@@ -176,7 +180,7 @@ impl Access {
         if is_full && !is_counted {
             return Err(meter.refuse(user, Limit::Connections));
         }
-        let login = Login { user: user.name.clone(), password, at: Instant::now() };
+        let login = Login { user: user.name.clone(), proof, at: Instant::now() };
         client.state().login = Some(login);
         *identity = Identity {
             user: Arc::clone(user),
@@ -209,7 +213,7 @@ impl Access {
                 continue;
             };
             // A client that has named a user must not continue as the default user.
-            let has_named_user = login.password.is_some();
+            let has_named_user = login.proof != Proof::Nothing;
             if has_named_user || state.is_listening() || state.redirect.is_some() {
                 expelled.push(Arc::clone(&client));
             }
@@ -228,8 +232,7 @@ impl Access {
         let Some(user) = new.get(&login.user) else { return false };
         let was_recreated = user.created != old.resolve(&login.user).created;
         // As in Redis, a new password does not end a login that was valid.
-        !was_recreated
-            && (self.is_confirmed(login.at) || self.admits(client, user, login.password.as_ref()))
+        !was_recreated && (self.is_confirmed(login.at) || self.admits(client, user, &login.proof))
     }
 
     pub(super) fn expel_unconfirmed_listeners(&self, clients: &Clients) {
@@ -271,6 +274,17 @@ impl Access {
             username: text(user).into(),
         };
         self.log(client, user, denied);
+    }
+
+    /// Counts a certificate that names no enabled user, and adds it to `ACL LOG`.
+    pub fn log_refused_certificate(&self, client: &Client, name: &[u8]) {
+        let denied = Denied {
+            reason: "tls-cert",
+            context: DenialContext::TopLevel,
+            object: String::new(),
+            username: text(name).into(),
+        };
+        self.log(client, name, denied);
     }
 
     fn log(&self, client: &Client, user: &[u8], denied: Denied) {

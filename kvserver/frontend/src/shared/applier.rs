@@ -7,7 +7,9 @@ use std::time::Instant;
 
 use squall_api::partitions::GroupId;
 use squall_kvserver_core::command::acl::Denial;
-use squall_kvserver_core::command::{Batch, Call, Caller, Footprint, ScriptObserver, Spec};
+use squall_kvserver_core::command::{
+    Batch, Call, Caller, Footprint, ScriptFlush, ScriptObserver, Spec,
+};
 use squall_kvserver_core::host::paced;
 use squall_kvserver_core::state_machine::{Notifications, Observer};
 use squall_kvserver_core::store::Store;
@@ -15,6 +17,7 @@ use squall_kvserver_core::store::users::Limit;
 use squall_raft::bugs::{Bug, planted};
 use squall_resp::Frame;
 
+use super::audit::{Actor, AuditLog};
 use super::{Backlog, DenialContext, KeyStep, Notice, SharedState, monitor_line};
 use crate::EntryId;
 use crate::clients::Client;
@@ -84,6 +87,13 @@ impl ApplyObserver {
 
     fn local_client(&self, caller: &Caller) -> Option<Arc<Client>> {
         self.shared.clients.get(self.local_client_id(caller)?)
+    }
+
+    /// Returns what this node knows of a script's client. Only the client's node has the address.
+    fn actor_of(&self, caller: &Caller, audit: &AuditLog) -> Actor {
+        let connected = self.local_client(caller).map(|client| Actor::of(&client));
+        let own = connected.or_else(|| audit.departed(self.local_client_id(caller)?));
+        own.unwrap_or(Actor::of_id(caller.client)).named(Some(&caller.user))
     }
 
     /// Delivers the messages and wakeups of the entry at `index`, and keeps them for other nodes.
@@ -174,6 +184,16 @@ impl ScriptObserver for ApplyObserver {
     fn denied(&self, caller: &Caller, denial: &Denial) {
         if let Some(client) = self.local_client(caller) {
             self.shared.access.log_denial(&client, &caller.user, denial, DenialContext::Lua);
+        }
+        if let (Some(audit), Some(_)) = (&self.shared.audit, self.local_client_id(caller)) {
+            audit.add_script_denial(self.actor_of(caller, audit), denial);
+        }
+    }
+
+    fn flushed(&self, flush: &ScriptFlush) {
+        if let Some(audit) = &self.shared.audit {
+            let actor = flush.caller.map(|caller| self.actor_of(caller, audit));
+            audit.add_script_flush(flush, actor.unwrap_or_default());
         }
     }
 

@@ -8,6 +8,7 @@
 mod access;
 mod activity;
 mod applier;
+pub mod audit;
 mod backlog;
 mod blocked;
 mod broadcast;
@@ -45,6 +46,7 @@ use self::access::Access;
 pub(crate) use self::access::{Identity, NO_AUTH, WRONG_PASSWORD};
 pub use self::activity::{Completed, Outcomes};
 pub use self::applier::ApplyObserver;
+use self::audit::AuditLog;
 pub use self::backlog::{Backlog, KeyPage, KeyRequest, Notice, NoticePage};
 use self::blocked::BlockedClients;
 pub use self::broadcast::BroadcastRequest;
@@ -87,6 +89,8 @@ pub struct SharedState {
     pub owner: Owner,
     pub clients: Clients,
     pub access: Access,
+    /// `None` if the audit log is off.
+    pub audit: Option<Box<AuditLog>>,
     pub blocked: BlockedClients,
     /// Held across yields while a message is matched against many patterns.
     pub subscribers: StdMutex<Subscribers>,
@@ -138,6 +142,7 @@ impl SharedState {
             tracking: Arc::default(),
             key_use: KeyUse::new(),
             access: Access::new(password, transition),
+            audit: None,
             stats: Stats::default(),
             crossings: Crossings::new(started),
             log_filter: LogFilter::default(),
@@ -150,6 +155,11 @@ impl SharedState {
             progress_requested: Condvar::default(),
             is_stopping: AtomicBool::new(false),
         }
+    }
+
+    #[must_use]
+    pub fn with_audit_log(self, audit: Option<AuditLog>) -> Self {
+        Self { audit: audit.map(Box::new), ..self }
     }
 
     /// Announces that the node is about to end the input of all connections.

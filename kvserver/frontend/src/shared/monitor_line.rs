@@ -11,6 +11,7 @@ use crate::unix_time;
 
 /// A monitor sees this much of an argument.
 const SHOWN_BYTES_MAX: usize = 64 * 1024;
+pub(super) const REDACTED: &[u8] = b"(redacted)";
 const BELL: u8 = 0x07;
 const BACKSPACE: u8 = 0x08;
 const SECRET_PARAMETERS: [&str; 5] =
@@ -41,7 +42,7 @@ pub(crate) fn redacted(call: &Call) -> impl Iterator<Item = &[u8]> {
     call.args
         .iter()
         .enumerate()
-        .map(move |(at, argument)| if is_secret(call, at) { b"(redacted)" } else { &argument[..] })
+        .map(move |(at, argument)| if is_secret(call, at) { REDACTED } else { &argument[..] })
 }
 
 /// Whether the argument at this position may be a password.

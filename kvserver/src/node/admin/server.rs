@@ -7,10 +7,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use squall_hook::spawn_named;
+use squall_kvserver_frontend::audit::{Actor, Entrance, Event, Line, Outcome as Audited};
 use squall_rpc::listener::AcceptWaker;
 use squall_rpc::tls::{Admission, Stream};
 
-use super::http::{self, Outcome, Request, Response};
+use super::http::{self, Outcome, Request, Response, Status};
 use super::parts::Admin;
 use super::slots::{Slot, Slots};
 use super::{access, console_api, pages, probes};
@@ -102,11 +103,19 @@ impl Connection {
         if let Some(response) = probes::get(&partitions.table, directory, &request.path) {
             return Ok(Outcome::Respond(response));
         }
-        access::check(&config.settings, transition, node.id, self.peer.ip(), request)?;
+        access::check(&config.settings, transition, node.id, self.peer.ip(), request)
+            .inspect_err(|response| self.audit_refusal(response))?;
         if pages::is_probe(&request.path) {
             return self.respond(request);
         }
         self.slot.busy(|| self.respond(request)).ok_or_else(Response::busy)?
+    }
+
+    fn audit_refusal(&self, response: &Response) {
+        let Some(audit) = &self.admin.node.front_state.audit else { return };
+        let code = if response.status == Status::Unauthorized { "NOAUTH" } else { "DENIED" };
+        let actor = Actor::at(self.peer, Entrance::Admin);
+        audit.add(Line::new(Event::Refusal, actor, Audited::Refused(code.into())));
     }
 
     fn respond(&self, request: &Request) -> Result<Outcome, Response> {

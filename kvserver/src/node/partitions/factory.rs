@@ -7,10 +7,11 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, mpsc};
 
 use squall_api::partitions::{GroupId, Partition};
-use squall_client::config::{ConfigFile, MemberAddress};
+use squall_client::config::{ConfigError, ConfigFile, MemberAddress};
 use squall_fiber::sync::Semaphore;
 use squall_kvserver_core::command::Owner;
 use squall_kvserver_core::state_machine::{KvStateMachine, MachineOptions, SplitResult};
+use squall_kvserver_frontend::audit::AuditLog;
 use squall_kvserver_frontend::change_feed::ChangeFeed;
 use squall_kvserver_frontend::{ApplyObserver, Backlog, MAIN_WORKER, SharedState};
 use squall_raft::RaftError;
@@ -122,6 +123,10 @@ impl Factory {
         let (id, file) = (startup.id(), startup.file.clone());
         // Before the files: settings that the RPC layer refuses must change nothing on disk.
         let root_peers = Arc::new(startup.create_peers(PeersOwner::Root)?);
+        let audit = AuditLog::open(&file.server, id).map_err(|error| {
+            let (path, problem) = (error.path.clone(), error.to_string());
+            ConfigError::Invalid { path, line: None, key: None, problem }
+        })?;
         let mut storage = startup.open_storage(GroupId::ROOT, 1, None)?;
         // Such a file never creates a cluster. But a restored node must vote before it is bound.
         let is_empty = storage.recovered.entries.is_empty()
@@ -134,7 +139,8 @@ impl Factory {
             .map_err(|error| startup.system_error(io::Error::other(error.to_string())))?;
         let password = file.cluster.settings.password.as_ref();
         let front_state =
-            SharedState::during(Owner { node_id: id, run }, password, &file.server.transition);
+            SharedState::during(Owner { node_id: id, run }, password, &file.server.transition)
+                .with_audit_log(audit);
         let changes = Arc::<Notify>::default();
         let sites = Arc::new(Sites::new(&file, changes.clone()));
         let levels = FeatureLevels::new(id, startup.identity.feature_level, sites.clone());

@@ -24,7 +24,7 @@ const CHUNK_BYTES: u64 = 1 << 20;
 const IDLE_MAX: Duration = Duration::from_secs(60);
 pub(super) const BACKUPS_MAX: usize = 8;
 /// The `backup_id` of a request that starts a backup.
-const NEW_BACKUP: u64 = 0;
+pub(super) const NEW_BACKUP: u64 = 0;
 
 /// The backups that are being read. The holder closes files.
 #[derive(Default)]

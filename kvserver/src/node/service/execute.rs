@@ -22,6 +22,7 @@ use squall_resp::Frame;
 use squall_rpc::proto::kv::{BatchRequest, BundleRequest, BundleResponse, ExecuteRequest};
 use squall_rpc::{CallContext, Method, PeerIdentity, Status, proto};
 
+use super::audit::RpcAudit;
 use super::failure::failed;
 use super::held::HeldResponses;
 use crate::node::admin::Admin;
@@ -41,6 +42,7 @@ pub(super) struct ExecuteService {
     spans: Option<Arc<SpanQueue>>,
     limits: Limits,
     held: HeldResponses,
+    audit: Arc<RpcAudit>,
 }
 
 /// What both RPCs carry.
@@ -53,7 +55,7 @@ struct Decoded {
 }
 
 impl ExecuteService {
-    pub fn new(admin: &Admin) -> Self {
+    pub fn new(admin: &Admin, audit: Arc<RpcAudit>) -> Self {
         Self {
             node: admin.node.clone(),
             dispatcher: admin.dispatcher.clone(),
@@ -61,6 +63,7 @@ impl ExecuteService {
             spans: admin.spans.clone(),
             limits: admin.config.settings.limits(),
             held: HeldResponses::default(),
+            audit,
         }
     }
 
@@ -83,7 +86,13 @@ impl ExecuteService {
         if let Some(response) = request.session.and_then(|id| self.held.take(id)) {
             return Ok(response);
         }
-        let result = self.execute(replica, context, &request);
+        let execute = || self.execute(replica, context, &request);
+        let result = if self.audit.is_on() && context.peer.node_id == 0 {
+            let takes = self.dispatcher.routes_clients() || replica.shared.is_leader();
+            self.audit.execute(context.peer.addr, &request.batch.calls, takes, execute)
+        } else {
+            execute()
+        };
         Ok(self.encode_response(result, &request.batch, method))
     }
 

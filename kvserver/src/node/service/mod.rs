@@ -2,6 +2,7 @@
 //!
 //! The upper byte of a method names the group. What concerns the whole node goes to the root.
 
+mod audit;
 mod backups;
 mod committed;
 mod compaction;
@@ -10,6 +11,7 @@ mod failure;
 mod held;
 mod views;
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -19,8 +21,11 @@ use squall_kvserver_frontend::{MovableTask, TaskKind};
 use squall_raft::core::types::NodeId;
 use squall_rpc::proto::kv::MembersRequest;
 use squall_rpc::proto::kv::members_request::Action;
-use squall_rpc::{CallContext, Handler, Method, PeerIdentity, Status, StatusCode, proto};
+use squall_rpc::{
+    CallContext, ConnectionEvent, Handler, Method, PeerIdentity, Status, StatusCode, proto,
+};
 
+use self::audit::RpcAudit;
 use self::backups::Backups;
 use self::execute::ExecuteService;
 use self::failure::failed;
@@ -39,6 +44,7 @@ pub(super) struct Service {
     node: Arc<NodeContext>,
     admin: Arc<Admin>,
     execute: ExecuteService,
+    audit: Arc<RpcAudit>,
     backups: Arc<Backups>,
     views: Arc<Views>,
     members: MemberChanges,
@@ -56,8 +62,10 @@ impl Service {
     pub fn new(admin: Arc<Admin>) -> Self {
         let (backups, table) = (Arc::<Backups>::default(), admin.partitions.table.clone());
         let (cluster_id, dir) = (admin.config.settings.cluster_id, admin.partitions.dir());
+        let audit = Arc::new(RpcAudit::new(admin.node.front_state.clone()));
         Self {
-            execute: ExecuteService::new(&admin),
+            execute: ExecuteService::new(&admin, audit.clone()),
+            audit,
             views: Arc::new(Views::new(table, backups.clone(), cluster_id, dir.join("views"))),
             backups,
             members: admin.root.new_member_changes().with_partitions(admin.partitions.clone()),
@@ -65,6 +73,100 @@ impl Service {
             handshake_ids: admin.transition.handshake_ids(&admin.config.settings),
             node: admin.node.clone(),
             admin,
+        }
+    }
+
+    fn serve(&self, context: &CallContext, body: Bytes) -> Result<Bytes, Status> {
+        let method = context.method.of_group(0);
+        let node = node_id(&context.peer);
+        // Reports stay available, so that the console can show the conflict.
+        if method != Method::KV_INSPECT && node.is_some_and(|node| self.refuses(node)) {
+            return Err(failed("the nodes started from different states"));
+        }
+        if let (Method::KV_POLL, Some(from)) = (method, node) {
+            return self.serve_poll(context.method, from, body);
+        }
+        let Some(replica) = &self.replica_of(context.method) else {
+            return self.serve_without_replica(context.method, body);
+        };
+        let shared = &*replica.shared;
+        let (group, front_state) = (&shared.group, &self.node.front_state);
+        match (method, node) {
+            (Method::KV_EXECUTE, _)
+            | (Method::KV_EXECUTE_BATCH | Method::KV_EXECUTE_IN_TURN, Some(_)) => {
+                self.execute.serve(replica, context, body)
+            }
+            (Method::KV_EXECUTE_BUNDLE, Some(_)) => self.execute.serve_bundle(replica, body),
+            (Method::KV_BROADCAST, Some(from)) => {
+                Ok(self.inbox.receive(front_state, from, Carrier::Call, body))
+            }
+            (Method::KV_CHANGES, Some(_)) => serve_changes(body, |selection, seen, wait| {
+                self.admin.partitions.table.own_changes(replica, selection, seen, wait)
+            }),
+            (Method::KV_VALUE, Some(_)) => {
+                let replicas = self.admin.partitions.table.replicas();
+                let groups =
+                    replicas.map(|it| (it.shared.partition.scope, it.shared.group.clone()));
+                serve_lost_value(
+                    groups,
+                    body,
+                    self.admin.config.settings.limits().command_bytes_max(),
+                )
+            }
+            (Method::KV_PRESENCE, Some(_)) => Ok(serve_presence(front_state.owner, &body)),
+            (Method::KV_PROBE, Some(from)) => Ok(self.admin.directory.serve_probe(from, &body)),
+            (Method::KV_MEMBERS, _) if !replica.group_id().is_root() => {
+                serve_partition_members(shared, &proto::decode(body)?)
+            }
+            (Method::KV_MEMBERS, _) => self.serve_members(body, MajorityCheck::Required),
+            (Method::KV_MEMBERS_FORCED, _) => self.serve_members(body, MajorityCheck::Skipped),
+            (Method::KV_SITE_REPORT, Some(from)) => {
+                let own = self.admin.partitions.table.progress();
+                serve_report(&self.admin.root, &own, from, &body).map_err(failed)
+            }
+            (Method::KV_SITES, _) => {
+                serde_json::to_vec(&self.admin.root.site_status()).map(Bytes::from).map_err(failed)
+            }
+            (Method::KV_SITE_SWITCH, _) => {
+                let request = serde_json::from_slice(&body).map_err(failed)?;
+                Ok(proto::encode(&self.members.serve_switch(&request)))
+            }
+            (Method::KV_READ_INDEX, _) => Ok(proto::encode(&serve_read_index(shared))),
+            (Method::KV_COMPACT, _) => {
+                Ok(proto::encode(&compaction::compact(&self.admin.partitions.table)?))
+            }
+            (Method::KV_BACKUP, _) => {
+                Ok(proto::encode(&self.backups.serve(group, &proto::decode(body)?)?))
+            }
+            (Method::KV_VIEWS, _) => self.views.serve(&body),
+            (Method::KV_COMMITTED, _) => {
+                let (cluster_id, request) =
+                    (self.admin.config.settings.cluster_id, proto::decode(body)?);
+                Ok(proto::encode(&committed::serve(shared, cluster_id, &request)?))
+            }
+            (Method::KV_INSPECT, _) => self.serve_inspect(&body),
+            (Method::KV_RECOVERY, None) => {
+                self.admin.partitions.serve_recovery(&body).map_err(failed)
+            }
+            (Method::KV_ARCHIVE, _) => self.serve_archive(&body),
+            (Method::KV_PARTITIONS, _) => self.admin.partitions.serve(&body, node).map_err(failed),
+            (Method::RAFT_SNAPSHOT_CHUNK, _)
+                if shared.gauges.has_unsaved_children.load(Relaxed) =>
+            {
+                Err(Status::new(
+                    StatusCode::Overloaded,
+                    "the children of a split still need the log",
+                ))
+            }
+            (Method::RAFT_SNAPSHOT_CHUNK, _) => {
+                let Shared { partition, members, id, .. } = shared;
+                let is_copy = !partition.group.is_root() && !members.get().is_voter(*id);
+                let chunk = proto::decode(body)?;
+                Ok(proto::encode(&receive_snapshot_chunk(group, node, &chunk, is_copy)?))
+            }
+            (method, _) => {
+                Err(Status::new(StatusCode::Unimplemented, format!("unknown method {method}")))
+            }
         }
     }
 
@@ -166,98 +268,16 @@ impl Handler for Service {
             .into())
     }
 
+    fn observe(&self, addr: SocketAddr, event: ConnectionEvent) {
+        self.audit.observe(addr, event);
+    }
+
     fn call(&self, context: &CallContext, body: Bytes) -> Result<Bytes, Status> {
-        let method = context.method.of_group(0);
-        let node = node_id(&context.peer);
-        // Reports stay available, so that the console can show the conflict.
-        if method != Method::KV_INSPECT && node.is_some_and(|node| self.refuses(node)) {
-            return Err(failed("the nodes started from different states"));
+        if self.audit.is_on() && node_id(&context.peer).is_none() {
+            let serve = |body| self.serve(context, body);
+            return self.audit.serve(context.peer.addr, context.method, body, serve);
         }
-        if let (Method::KV_POLL, Some(from)) = (method, node) {
-            return self.serve_poll(context.method, from, body);
-        }
-        let Some(replica) = &self.replica_of(context.method) else {
-            return self.serve_without_replica(context.method, body);
-        };
-        let shared = &*replica.shared;
-        let (group, front_state) = (&shared.group, &self.node.front_state);
-        match (method, node) {
-            (Method::KV_EXECUTE, _)
-            | (Method::KV_EXECUTE_BATCH | Method::KV_EXECUTE_IN_TURN, Some(_)) => {
-                self.execute.serve(replica, context, body)
-            }
-            (Method::KV_EXECUTE_BUNDLE, Some(_)) => self.execute.serve_bundle(replica, body),
-            (Method::KV_BROADCAST, Some(from)) => {
-                Ok(self.inbox.receive(front_state, from, Carrier::Call, body))
-            }
-            (Method::KV_CHANGES, Some(_)) => serve_changes(body, |selection, seen, wait| {
-                self.admin.partitions.table.own_changes(replica, selection, seen, wait)
-            }),
-            (Method::KV_VALUE, Some(_)) => {
-                let replicas = self.admin.partitions.table.replicas();
-                let groups =
-                    replicas.map(|it| (it.shared.partition.scope, it.shared.group.clone()));
-                serve_lost_value(
-                    groups,
-                    body,
-                    self.admin.config.settings.limits().command_bytes_max(),
-                )
-            }
-            (Method::KV_PRESENCE, Some(_)) => Ok(serve_presence(front_state.owner, &body)),
-            (Method::KV_PROBE, Some(from)) => Ok(self.admin.directory.serve_probe(from, &body)),
-            (Method::KV_MEMBERS, _) if !replica.group_id().is_root() => {
-                serve_partition_members(shared, &proto::decode(body)?)
-            }
-            (Method::KV_MEMBERS, _) => self.serve_members(body, MajorityCheck::Required),
-            (Method::KV_MEMBERS_FORCED, _) => self.serve_members(body, MajorityCheck::Skipped),
-            (Method::KV_SITE_REPORT, Some(from)) => {
-                let own = self.admin.partitions.table.progress();
-                serve_report(&self.admin.root, &own, from, &body).map_err(failed)
-            }
-            (Method::KV_SITES, _) => {
-                serde_json::to_vec(&self.admin.root.site_status()).map(Bytes::from).map_err(failed)
-            }
-            (Method::KV_SITE_SWITCH, _) => {
-                let request = serde_json::from_slice(&body).map_err(failed)?;
-                Ok(proto::encode(&self.members.serve_switch(&request)))
-            }
-            (Method::KV_READ_INDEX, _) => Ok(proto::encode(&serve_read_index(shared))),
-            (Method::KV_COMPACT, _) => {
-                Ok(proto::encode(&compaction::compact(&self.admin.partitions.table)?))
-            }
-            (Method::KV_BACKUP, _) => {
-                Ok(proto::encode(&self.backups.serve(group, &proto::decode(body)?)?))
-            }
-            (Method::KV_VIEWS, _) => self.views.serve(&body),
-            (Method::KV_COMMITTED, _) => {
-                let (cluster_id, request) =
-                    (self.admin.config.settings.cluster_id, proto::decode(body)?);
-                Ok(proto::encode(&committed::serve(shared, cluster_id, &request)?))
-            }
-            (Method::KV_INSPECT, _) => self.serve_inspect(&body),
-            (Method::KV_RECOVERY, None) => {
-                self.admin.partitions.serve_recovery(&body).map_err(failed)
-            }
-            (Method::KV_ARCHIVE, _) => self.serve_archive(&body),
-            (Method::KV_PARTITIONS, _) => self.admin.partitions.serve(&body, node).map_err(failed),
-            (Method::RAFT_SNAPSHOT_CHUNK, _)
-                if shared.gauges.has_unsaved_children.load(Relaxed) =>
-            {
-                Err(Status::new(
-                    StatusCode::Overloaded,
-                    "the children of a split still need the log",
-                ))
-            }
-            (Method::RAFT_SNAPSHOT_CHUNK, _) => {
-                let Shared { partition, members, id, .. } = shared;
-                let is_copy = !partition.group.is_root() && !members.get().is_voter(*id);
-                let chunk = proto::decode(body)?;
-                Ok(proto::encode(&receive_snapshot_chunk(group, node, &chunk, is_copy)?))
-            }
-            (method, _) => {
-                Err(Status::new(StatusCode::Unimplemented, format!("unknown method {method}")))
-            }
-        }
+        self.serve(context, body)
     }
 
     fn placer(&self) -> Box<dyn FnMut(Method) + '_> {

@@ -1,7 +1,7 @@
 //! The background tasks of a node and of its replicas. Each ends when its group has stopped.
 //!
-//! `start.rs` spawns the tasks that a node has once: `names.rs`, `standby.rs`, `certificates.rs`
-//! and `workers/`.
+//! `start.rs` spawns the tasks that a node has once: `names.rs`, `standby.rs`, `certificates.rs`,
+//! `audit.rs` and `workers/`.
 //! `partitions/mod.rs` spawns the tasks that each replica has: `free_space.rs`, `comparison.rs` and
 //! `rounds.rs`, which also drives `leader_wait.rs`, `overdue.rs` and `presence.rs`. It also spawns
 //! `all_replicas.rs`, `disk_budget.rs` and, with a `hot_bytes_max`, `tier_controller.rs` and
@@ -11,6 +11,7 @@
 //! resolver.
 
 mod all_replicas;
+mod audit;
 mod certificates;
 mod comparison;
 mod disk_budget;
@@ -26,6 +27,7 @@ mod tier_controller;
 mod workers;
 
 pub(super) use self::all_replicas::tend_replicas;
+pub(super) use self::audit::write_audit_log;
 pub use self::certificates::reload_certificates;
 pub(super) use self::certificates::watch_certificates;
 pub(super) use self::comparison::Comparisons;

@@ -8,6 +8,7 @@ use squall_client::config::{LogFormat, parse_log_filter};
 use squall_kvserver_core::command::prelude::{Parsed, integer, is};
 use squall_kvserver_core::store::users::DEFAULT_USER;
 use squall_kvserver_core::store::{AnySetting, DATABASES, Setting, Settings};
+use squall_rpc::tls::{Demand, NameField, Tls};
 
 use super::syntax::{self, Checked, Syntax};
 use super::table::{FIXED, INERT, TUNABLES, remedy};
@@ -82,6 +83,17 @@ fn of_node(connection: &Connection) -> Parameters {
     let options = connection.front.options();
     let node = &connection.front.config.node;
     let (tls, tls_port) = if options.tls.is_some() { ("yes", address.port()) } else { ("no", 0) };
+    let user_auth = options.tls.as_ref().map(Tls::user_auth).unwrap_or_default();
+    let certificate = match user_auth.certificate {
+        Demand::No => "no",
+        Demand::Optional => "optional",
+        Demand::Yes => "yes",
+    };
+    let name_field = match user_auth.name {
+        None => "off",
+        Some(NameField::CommonName) => "CN",
+        Some(NameField::Uri) => "URI",
+    };
     let socket_path = node.unix_socket.clone().unwrap_or_default();
     let socket_mode = format!("{:o}", node.unix_socket_permissions.unwrap_or(0));
     let log_format = if node.log_format == LogFormat::Json { "json" } else { "legacy" };
@@ -107,6 +119,8 @@ fn of_node(connection: &Connection) -> Parameters {
         ("port", fixed(&address.port(), Some(remedy::ADDRESSES))),
         ("proto-max-bulk-len", limit(options.limits.value_bytes_max)),
         ("requirepass", Parameter::Password),
+        ("tls-auth-clients", fixed(&certificate, Some(remedy::TLS))),
+        ("tls-auth-clients-user", fixed(&name_field, Some(remedy::TLS))),
         ("tls-cluster", fixed(&tls, Some(remedy::TLS))),
         ("tls-port", fixed(&tls_port, Some(remedy::TLS))),
         ("tls-replication", fixed(&tls, Some(remedy::TLS))),

@@ -162,8 +162,6 @@ pub const FIXED: &[(Option<&str>, Values)] = &[
     (
         Some(remedy::TLS),
         &[
-            ("tls-auth-clients", "no"),
-            ("tls-auth-clients-user", "off"),
             ("tls-auto-reload-interval", "0"),
             ("tls-ca-cert-dir", ""),
             ("tls-ca-cert-file", ""),

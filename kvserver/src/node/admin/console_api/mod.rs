@@ -3,6 +3,7 @@
 //! Every request carries a user and a password. There are no cookies, so a browser has nothing that
 //! it could send for another site.
 
+mod audit;
 mod backup;
 mod commands;
 
@@ -99,6 +100,22 @@ pub(super) fn serve(
         password,
     };
     let permission = request.permission(action.needs()).map_err(refused)?;
+    let result = act(admin, stream, &request, permission, action);
+    if let Some(log) = &admin.node.front_state.audit {
+        audit::add(log, (user, peer), action, result.as_ref().err());
+    }
+    result
+}
+
+/// Serves the action of a user that has signed in.
+fn act(
+    admin: &Admin,
+    stream: &Stream,
+    request: &ConsoleRequest,
+    permission: Permission,
+    action: &Action,
+) -> Result<Outcome, Response> {
+    let (user, peer) = (request.user, request.addresses.peer);
     if permission < action.needs() {
         return Err(Response::text(Status::Forbidden, "NOPERM this user may not do that"));
     }
@@ -108,13 +125,13 @@ pub(super) fn serve(
     };
     let value = match action {
         Action::SignIn => json!({ "right": permission, "node_id": admin.node.id }),
-        Action::Command(command) => command.run(&request)?,
-        Action::Facts(facts) => facts.read(&request)?,
-        Action::Line(line) => line.run(&request)?,
+        Action::Command(command) => command.run(request)?,
+        Action::Facts(facts) => facts.read(request)?,
+        Action::Line(line) => line.run(request)?,
         Action::Syntax => commands::syntax(),
         Action::History { period_ms } => history(admin, *period_ms),
         Action::Availability { period_ms } => availability(admin, *period_ms),
-        Action::Report { window, language } => report(admin, &request, *window, *language),
+        Action::Report { window, language } => report(admin, request, *window, *language),
         Action::Page { node, path } => page_of(admin, *node, path)?,
         Action::Add { node, address, redis_port, admin_port } => {
             let mut client = client_for(&format!("add node {node}"));

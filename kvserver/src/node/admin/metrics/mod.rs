@@ -71,6 +71,7 @@ fn collect(admin: &Admin) -> Registry {
     let in_use = admin.node.front_state.workers.in_use() as u64;
     gauges_of(&mut registry)("workers_in_use", "Workers that the load needs", in_use);
     register_users(&mut registry, &admin.node.front_state);
+    register_audit_log(&mut registry, &admin.node.front_state);
     register_sites(&mut registry, &admin.root);
     register_archives(&mut registry, &admin.history.archives(admin.root.cluster_time_ms()));
 
@@ -130,6 +131,15 @@ fn register_node_gauges(registry: &mut Registry, admin: &Admin) {
     if let Some(bytes) = admin.disk_free_bytes() {
         gauge("disk_free_bytes", "Free space for the data directory", bytes);
     }
+}
+
+fn register_audit_log(registry: &mut Registry, front_state: &SharedState) {
+    let stats = front_state.audit.as_ref().map(|audit| audit.stats()).unwrap_or_default();
+    let is_failing = stats.is_failing.into();
+    gauges_of(registry)("audit_failing", "1 while the audit log cannot be written", is_failing);
+    let mut counter = counters_of(registry);
+    counter("audit_lines", "Lines written to the audit log", stats.lines);
+    counter("audit_lost_lines", "Lines that the audit log has lost", stats.lost_lines);
 }
 
 fn register_raft_gauges(registry: &mut Registry, table: &RoutingTable, groups: &Groups) {

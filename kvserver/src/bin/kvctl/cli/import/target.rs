@@ -162,6 +162,8 @@ impl Target {
     /// Prepares the cluster for a copy. A full one would refuse a batch that also adds keys.
     pub fn begin(&mut self, existing: ExistingKeys) -> Result<()> {
         self.flush()?;
+        // This step makes the audit log take the connection's writes for those of an import.
+        self.execute(&[select(DEFAULT_DATABASE)])?;
         let is_untouched = std::mem::take(&mut self.is_untouched);
         if existing == ExistingKeys::Delete && !is_untouched {
             self.execute(&[command!["FLUSHALL"]])?;

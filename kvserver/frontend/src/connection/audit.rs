@@ -1,0 +1,133 @@
+//! Reports a connection's logins, refusals and calls to the audit log (`shared/audit/`).
+//!
+//! While that log is off, each function is one test of a pointer. The rest stays out of line, where
+//! it deepens no connection's stack.
+
+use std::collections::BTreeSet;
+
+use squall_kvserver_core::command::{Call, Local, flag};
+use squall_resp::Frame;
+
+use super::Connection;
+use crate::shared::audit::{Actor, AuditLog, Event, Line, Outcome, Requester, Within, printable};
+
+/// What the audit log knows of a connection.
+#[derive(Default)]
+pub(super) struct Audited {
+    /// An export repeats its steps for as long as it follows the cluster. The first gets a line.
+    has_exported: bool,
+    has_sent_scripts: bool,
+}
+
+impl Connection<'_> {
+    /// Precedes calls that go to the store.
+    #[inline]
+    pub fn audit_start(&mut self, calls: &[Call]) {
+        if let Some(audit) = &self.front.shared.audit {
+            self.announce(audit, calls);
+        }
+    }
+
+    #[cold]
+    fn announce(&mut self, audit: &AuditLog, calls: &[Call]) {
+        self.audited.has_sent_scripts |= calls.iter().any(|call| call.has(flag::LUA));
+        self.as_requester(|requester| audit.announce_flushes(requester, calls));
+    }
+
+    /// Follows calls that have ended, and precedes their replies.
+    #[inline]
+    pub(super) fn audit_calls(&mut self, calls: &[Call], replies: &[Frame]) {
+        if let Some(audit) = &self.front.shared.audit {
+            self.add_calls(audit, calls, replies);
+        }
+    }
+
+    #[cold]
+    fn add_calls(&mut self, audit: &AuditLog, calls: &[Call], replies: &[Frame]) {
+        if let ([call], [reply]) = (calls, replies)
+            && call.spec.is(Local::Export)
+            && !reply.is_error()
+            && std::mem::replace(&mut self.audited.has_exported, true)
+        {
+            return;
+        }
+        self.as_requester(|requester| audit.add_calls(requester, calls.iter().zip(replies)));
+    }
+
+    /// Follows the calls that an `EXEC` has sent to the store. The local commands for which some
+    /// stand in get their own lines.
+    #[inline(never)]
+    pub fn audit_exec(&self, calls: &[Call], reply: &Frame, stand_ins: &BTreeSet<usize>) {
+        let Some(audit) = &self.front.shared.audit else { return };
+        self.as_requester(|requester| {
+            audit.add_transaction(requester, calls, reply, &|at| stand_ins.contains(&at));
+        });
+    }
+
+    /// Reports a call that the client may not make, by the code of its error.
+    #[cold]
+    pub(super) fn audit_refusal(&self, call: &Call, code: &str) {
+        let Some(audit) = &self.front.shared.audit else { return };
+        let user = self.is_authenticated().then_some(&self.identity.user.name[..]);
+        self.as_requester(|requester| {
+            let actor = &|| Actor::of(&self.client).named(user);
+            audit.add_refusal(&Requester { actor, ..*requester }, call, code);
+        });
+    }
+
+    /// Reports an attempt to log in with a password.
+    #[inline(never)]
+    pub fn audit_login(&self, name: &[u8], result: &Result<(), Frame>) {
+        let Some(audit) = &self.front.shared.audit else { return };
+        // The console logs in for each request, and itself reports that its user signs in.
+        if result.is_ok() && self.client.stream.is_none() {
+            return;
+        }
+        // Any other name may be a password in the wrong place.
+        let is_known = self.front.shared.access.users().get(name).is_some();
+        let actor = Actor::of(&self.client).named(is_known.then_some(name));
+        let outcome = result.as_ref().map_or_else(Outcome::of, |()| Outcome::Ok);
+        audit.add(Line::new(Event::Login, actor, outcome));
+    }
+
+    /// Reports an attempt to log in by a name in the client's certificate.
+    pub(super) fn audit_certificate(&self, name: &[u8], outcome: Outcome) {
+        let Some(audit) = &self.front.shared.audit else { return };
+        let is_known = self.front.shared.access.users().get(name).is_some();
+        let actor = Actor::of(&self.client).named(is_known.then_some(name));
+        let details = Some(serde_json::json!({ "certificate": printable(name) }));
+        audit.add(Line { details, ..Line::new(Event::Login, actor, outcome) });
+    }
+
+    /// Precedes the end of the connection.
+    #[inline(never)]
+    pub(super) fn audit_departure(&self) {
+        if let (Some(audit), true) = (&self.front.shared.audit, self.audited.has_sent_scripts) {
+            audit.note_departure(Actor::of(&self.client));
+        }
+    }
+
+    /// Whether the replicas must know the client of `calls`: only they see what a script flushes.
+    #[inline]
+    pub(super) fn audits_scripts_of(&self, calls: &[Call]) -> bool {
+        self.front.shared.audit.is_some() && self.can_name_caller_of_scripts(calls)
+    }
+
+    #[cold]
+    fn can_name_caller_of_scripts(&self, calls: &[Call]) -> bool {
+        calls.iter().any(|call| call.has(flag::LUA))
+            && self.front.cluster.status.store_stats().has_users
+    }
+
+    fn as_requester(&self, report: impl FnOnce(&Requester)) {
+        let user = Some(&self.identity.user.name[..]);
+        let is_in_transaction = self.transaction.is_running || self.transaction.is_queueing();
+        report(&Requester {
+            user,
+            actor: &|| Actor::of(&self.client).named(user),
+            logs_writes: false,
+            database: self.database,
+            within: is_in_transaction.then_some(Within::Transaction),
+        });
+    }
+}
