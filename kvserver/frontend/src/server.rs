@@ -304,7 +304,7 @@ fn refuse(mut stream: &Stream, to: &Addresses, front: &FrontEnd, error: &str) ->
     stream.write_all(error.as_bytes())
 }
 
-#[cold]
+#[inline(never)] // As `encrypt`.
 fn audit_refusal(front: &FrontEnd, addresses: &Addresses, code: &str) {
     if let Some(audit) = &front.shared.audit {
         let actor = Actor::at(addresses.peer, addresses.port.into());

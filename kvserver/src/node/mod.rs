@@ -51,6 +51,7 @@ pub use squall_client::execute::{ExecuteFailure, Executed, Request};
 #[doc(hidden)]
 pub use squall_kvserver_frontend::FixedWorkers;
 use squall_kvserver_frontend::RedisServer;
+use squall_kvserver_frontend::audit::Outcome;
 use squall_raft::core::types::NodeId;
 use squall_raft::group::Observer;
 
@@ -135,7 +136,11 @@ impl Node {
     /// [has diverged](NodeError::is_diverged).
     pub fn wait(&self) -> Result<(), NodeError> {
         let stopped = |source| NodeError::Stopped { id: self.context().id, source };
-        self.parts.partitions.wait().map_err(stopped).inspect_err(|_| self.close_audit_log())
+        let result = self.parts.partitions.wait();
+        if let Err(error) = &result {
+            self.close_audit_log(Outcome::Failed(error.to_string()));
+        }
+        result.map_err(stopped)
     }
 
     /// Stops gracefully: transfers leadership, drains requests and closes the files.
@@ -153,12 +158,14 @@ impl Node {
         admin.stop();
         history.save();
         rpc.shutdown_with(|| partitions.stop());
-        self.close_audit_log();
+        self.close_audit_log(Outcome::Ok);
         log::info!("node {id} has stopped");
     }
 
-    fn close_audit_log(&self) {
-        self.context().front_state.audit.iter().for_each(|audit| audit.close());
+    fn close_audit_log(&self, outcome: Outcome) {
+        if let Some(audit) = &self.context().front_state.audit {
+            audit.close(outcome);
+        }
     }
 
     /// Returns the members that may have left this node behind in a takeover: those at other sites,

@@ -4,11 +4,15 @@
 //! it deepens no connection's stack.
 
 use std::collections::BTreeSet;
+use std::slice;
 
+use bytes::Bytes;
 use squall_kvserver_core::command::{Call, Local, flag};
+use squall_kvserver_core::host::paced;
 use squall_resp::Frame;
 
 use super::Connection;
+use crate::shared::REDACTED;
 use crate::shared::audit::{Actor, AuditLog, Event, Line, Outcome, Requester, Within, printable};
 
 /// What the audit log knows of a connection.
@@ -17,6 +21,8 @@ pub(super) struct Audited {
     /// An export repeats its steps for as long as it follows the cluster. The first gets a line.
     has_exported: bool,
     has_sent_scripts: bool,
+    /// What the line of the running command shows in its place.
+    shown_call: Option<Box<Call>>,
 }
 
 impl Connection<'_> {
@@ -28,7 +34,7 @@ impl Connection<'_> {
         }
     }
 
-    #[cold]
+    #[inline(never)]
     fn announce(&mut self, audit: &AuditLog, calls: &[Call]) {
         self.audited.has_sent_scripts |= calls.iter().any(|call| call.has(flag::LUA));
         self.as_requester(|requester| audit.announce_flushes(requester, calls));
@@ -42,7 +48,7 @@ impl Connection<'_> {
         }
     }
 
-    #[cold]
+    #[inline(never)]
     fn add_calls(&mut self, audit: &AuditLog, calls: &[Call], replies: &[Frame]) {
         if let ([call], [reply]) = (calls, replies)
             && call.spec.is(Local::Export)
@@ -51,7 +57,19 @@ impl Connection<'_> {
         {
             return;
         }
+        let shown = self.audited.shown_call.take();
+        let calls = shown.as_deref().map_or(calls, slice::from_ref);
         self.as_requester(|requester| audit.add_calls(requester, calls.iter().zip(replies)));
+    }
+
+    /// Precedes `ACL DELUSER`, which also accepts names of no user. Those may be passwords.
+    pub fn audit_deletion(&mut self, names: &[Bytes]) {
+        if self.front.shared.audit.is_some() {
+            let users = self.front.shared.access.users();
+            let show = |name: &Bytes| users.get(name).map_or(REDACTED.into(), |_| name.clone());
+            let names = Vec::from_iter(paced(names).map(show));
+            self.audited.shown_call = Some(Box::new(Call::of("acl|deluser", &names)));
+        }
     }
 
     /// Follows the calls that an `EXEC` has sent to the store. The local commands for which some
@@ -65,7 +83,7 @@ impl Connection<'_> {
     }
 
     /// Reports a call that the client may not make, by the code of its error.
-    #[cold]
+    #[inline(never)]
     pub(super) fn audit_refusal(&self, call: &Call, code: &str) {
         let Some(audit) = &self.front.shared.audit else { return };
         let user = self.is_authenticated().then_some(&self.identity.user.name[..]);
@@ -113,7 +131,7 @@ impl Connection<'_> {
         self.front.shared.audit.is_some() && self.can_name_caller_of_scripts(calls)
     }
 
-    #[cold]
+    #[inline(never)]
     fn can_name_caller_of_scripts(&self, calls: &[Call]) -> bool {
         calls.iter().any(|call| call.has(flag::LUA))
             && self.front.cluster.status.store_stats().has_users

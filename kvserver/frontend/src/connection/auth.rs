@@ -110,7 +110,7 @@ impl Connection<'_> {
     }
 
     /// Logs in a client that sends `call` without a user, if it needs no password.
-    #[cold]
+    #[inline(never)] // Its frame would deepen the stack of every connection.
     fn log_in_for(&mut self, call: &Call) -> Result<(), Frame> {
         ensure!(!self.is_closing, NO_AUTH);
         self.log_in_by_certificate()?;

@@ -107,6 +107,7 @@ fn hash_rule(sign: u8, hash: &[u8]) -> Bytes {
 
 /// `ACL DELUSER name...`
 pub fn deluser(connection: &mut Connection, args: &[Bytes]) -> Outcome {
+    connection.audit_deletion(&args[2..]);
     let delete =
         |connection: &mut Connection| change_users(connection, Call::of("acl|deluser", &args[2..]));
     match connection.client.port == Port::Cluster && !connection.transaction.is_running {

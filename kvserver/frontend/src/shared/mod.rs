@@ -63,7 +63,7 @@ use self::log_filter::LogFilter;
 pub(crate) use self::long_scripts::LongScript;
 use self::long_scripts::LongScripts;
 pub(crate) use self::meter::Usage;
-pub(crate) use self::monitor_line::{monitor_line, redacted};
+pub(crate) use self::monitor_line::{REDACTED, monitor_line, redacted};
 pub use self::per_worker::PerWorker;
 pub(crate) use self::repeats::Repeats;
 pub(crate) use self::script_history::ScriptHistory;

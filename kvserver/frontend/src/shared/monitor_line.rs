@@ -11,7 +11,7 @@ use crate::unix_time;
 
 /// A monitor sees this much of an argument.
 const SHOWN_BYTES_MAX: usize = 64 * 1024;
-pub(super) const REDACTED: &[u8] = b"(redacted)";
+pub(crate) const REDACTED: &[u8] = b"(redacted)";
 const BELL: u8 = 0x07;
 const BACKSPACE: u8 = 0x08;
 const SECRET_PARAMETERS: [&str; 5] =

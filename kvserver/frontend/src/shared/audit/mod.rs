@@ -35,8 +35,9 @@ use crate::sync::StdMutex;
 /// From this size of the queue on, a connection writes it. That slows down the clients which cause
 /// more lines than the disk takes.
 const WRITE_BYTES_MIN: usize = 256 << 10;
-/// Further lines are lost. Frequent ones may fill only half, which leaves room for a flush.
+/// Further lines are lost. The frequent ones have the lower limit, which leaves room for a flush.
 const QUEUE_BYTES_MAX: usize = 8 << 20;
+const FREQUENT_BYTES_MAX: usize = 4 << 20;
 const DEPARTED_CLIENTS_MAX: usize = 1024;
 
 /// Why a node cannot begin its audit log.
@@ -59,6 +60,7 @@ pub struct AuditLog {
     lines: AtomicU64,
     lost_lines: AtomicU64,
     is_failing: AtomicBool,
+    is_closed: AtomicBool,
 }
 
 /// What the metrics show.
@@ -106,6 +108,7 @@ impl AuditLog {
             lines: AtomicU64::new(0),
             lost_lines: AtomicU64::new(0),
             is_failing: AtomicBool::new(false),
+            is_closed: AtomicBool::new(false),
         };
         // A reader must be able to tell which commands the following lines would show.
         let AuditSettings { users, keys, has_values, .. } = &log.settings;
@@ -132,7 +135,7 @@ impl AuditLog {
             return 0;
         }
         let encoded = line.encode(self.node);
-        let bytes_max = QUEUE_BYTES_MAX / if line.event.is_frequent() { 2 } else { 1 };
+        let bytes_max = if line.event.is_frequent() { FREQUENT_BYTES_MAX } else { QUEUE_BYTES_MAX };
         let mut queue = self.queue.lock();
         if queue.bytes.len() < bytes_max {
             queue.bytes.extend(encoded);
@@ -192,14 +195,17 @@ impl AuditLog {
         bytes
     }
 
-    /// Ends the log with a line for the node's stop.
+    /// Ends the log with a line for the node's stop. Only the first call has an effect.
     ///
     /// # Blocking
     /// For the disk.
-    pub fn close(&self) {
+    pub fn close(&self, outcome: Outcome) {
+        if self.is_closed.swap(true, Relaxed) {
+            return;
+        }
         self.queue.lock().throttle.end_period();
         self.write();
-        self.add(Line::of_node(Event::Stop, Outcome::Ok));
+        self.add(Line::of_node(Event::Stop, outcome));
         let writer = self.writer.lock();
         let queue = self.queue.lock();
         let lost = count_lines(&writer.unwritten) + count_lines(&queue.bytes) + queue.lost;
@@ -241,6 +247,6 @@ fn warn_of_failure(path: &Path, error: &io::Error) {
         "cannot write the audit log {}: {error}; requests continue, and lines are lost once {} MiB \
          of them wait",
         path.display(),
-        QUEUE_BYTES_MAX >> 21
+        FREQUENT_BYTES_MAX >> 20
     );
 }
