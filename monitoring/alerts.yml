@@ -127,6 +127,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has a CA certificate that is valid for less than 30 days"
           description: "Renew tls_ca_certificate. The node reloads the file."
+      - alert: SquallAuditLog
+        expr: squall_audit_failing == 1 or increase(squall_audit_lost_lines_total[1h]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot write its audit log, or has lost lines"
+          description: "The node's log names the cause. Free space in audit_dir."
       - alert: SquallCommandPanics
         expr: increase(squall_command_panics_total[1h]) > 0
         labels: { severity: warning }

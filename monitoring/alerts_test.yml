@@ -84,6 +84,10 @@ tests:
         values: "3600+60x30"
       - series: squall_uptime_seconds{job="squall",instance="bad"}
         values: "0+60x30"
+      - series: squall_audit_failing{job="squall",instance="good"}
+        values: "0x30"
+      - series: squall_audit_failing{job="squall",instance="bad"}
+        values: "1x30"
       - series: squall_command_panics_total{job="squall",instance="good"}
         values: "0x30"
       - series: squall_command_panics_total{job="squall",instance="bad"}
@@ -107,7 +111,7 @@ tests:
     promql_expr_test:
       - expr: count by (instance) (ALERTS{alertstate="firing"})
         eval_time: 30m
-        exp_samples: [{ labels: '{instance="bad"}', value: 18 }]
+        exp_samples: [{ labels: '{instance="bad"}', value: 19 }]
 
   # Node 2 gets no reports of the good archive. Another is taking its first snapshot.
   - interval: 1m
