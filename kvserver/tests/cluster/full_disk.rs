@@ -15,11 +15,11 @@ const DISK_MIB: u64 = 24;
 const VALUE_BYTES: usize = 50_000;
 
 /// File systems of a few MiB, unmounted on drop.
-struct SmallDisks(Vec<PathBuf>);
+pub struct SmallDisks(Vec<PathBuf>);
 
 impl SmallDisks {
     /// Mounts one on each directory. Prints the reason and returns `None` if that is not permitted.
-    fn mount(dirs: &[PathBuf]) -> Option<SmallDisks> {
+    pub fn mount(dirs: &[PathBuf]) -> Option<SmallDisks> {
         let mut disks = SmallDisks(Vec::new());
         for dir in dirs {
             fs::create_dir_all(dir).unwrap();
@@ -49,7 +49,7 @@ impl Drop for SmallDisks {
     }
 }
 
-fn fill(path: &Path) {
+pub fn fill(path: &Path) {
     let mut file = File::create(path).unwrap();
     while file.write_all(&[1; 4096]).is_ok() {}
 }
