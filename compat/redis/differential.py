@@ -9,10 +9,13 @@ Examples:
   differential.py                                     seeds 1, 2, ... for 10 s with each judge
   differential.py --judge redis --seed 17 --rounds 1  repeats the round that reported seed 17
   differential.py --only HSET,HGETEX --nodes 1        some commands, and one that adds their data
+  differential.py --only json                         the JSON commands; the same for bloom
   differential.py --seconds 300 --keep-going          one example of each kind of difference
   differential.py --set hot_bytes_max=1 --cold        each request finds the values on disk
   differential.py --set partitions=8                  database 0 is divided; see can_cross()
   differential.py --server redis                      checks this tool: the judge on both sides
+
+JSON and Bloom commands need SQUALL_JUDGE_MODULES; see README.md.
 """
 
 import argparse
@@ -26,14 +29,15 @@ from collections import Counter
 
 import disagreements
 import judges
+import modules
 import replies
 import tool
-from generator import TYPES, Generator, can_block, read_templates
+from generator import MODULE_MARKS, TYPES, Generator, can_block, read_templates
 from judges import Judge
 from resp import Command, Connection, Reply
 from servers import Server, Setup, tier_field
 from tool import CheckError, SetupError
-from twin import DifferenceError, History, Twin
+from twin import DifferenceError, History, Twin, show
 
 SCRIPTS = (
     "return redis.call(unpack(ARGV))",
@@ -66,6 +70,8 @@ READERS = {
     "zset": "ZRANGE {} 0 -1 WITHSCORES",
     "stream": "XINFO STREAM {} FULL COUNT 0",
     "array": f"ARSCAN {{}} 0 {2**64 - 2}",
+    "ReJSON-RL": "JSON.GET {}",
+    "MBbloom--": "BF.INFO {}",
 }
 
 
@@ -110,6 +116,20 @@ def unsaved_bytes(observer: Connection) -> int | None:
     return tier_field(observer, "tier_unsaved_bytes")
 
 
+def stored_document(connection: Connection, key: str) -> str:
+    reply = connection("JSON.GET", key)
+    return reply.text if reply.kind == "$" else ""
+
+
+def dump_filter(client: Twin, key: str) -> list[tuple[str, str]]:
+    """Compares all chunks of a filter, and returns each with its iterator."""
+    chunks, iterator = [], "0"
+    while (items := client("BF.SCANDUMP", key, iterator).items) and items[0].text != "0":
+        iterator = items[0].text
+        chunks.append((iterator, items[1].text))
+    return chunks
+
+
 class Round(contextlib.ExitStack):
     def __init__(
         self, random: Generator, judge: Judge, reference: int, nodes: dict[int, int]
@@ -138,10 +158,11 @@ class Round(contextlib.ExitStack):
         for client in self.clients + self.waiters:
             client.before_request = functools.partial(wait_until_saved, observers)
 
-    def run(self, steps: int, is_divided: bool) -> None:
+    def run(self, steps: int, is_divided: bool, is_modules_only: bool) -> None:
         self.clients[0].send(["FLUSHALL"], ["SCRIPT", "FLUSH"], ["FUNCTION", "FLUSH"])
         for _ in range(3):
             self.clients[0].receive()
+        has_filters = self.random.uses("bloom")
         weights = {
             self.command: 160,
             self.pipeline: 6,
@@ -152,11 +173,17 @@ class Round(contextlib.ExitStack):
             self.bulk: 2,
             # Across partitions, the next push may precede the pop of a woken client.
             self.block: 0 if is_divided else 1,
+            self.fill_filter: 1 if has_filters else 0,
+            self.copy_filter: 2 if has_filters else 0,
         }
+        if is_modules_only:
+            weights |= dict.fromkeys([self.watch, self.restore_type, self.bulk, self.block], 0)
         while self.steps < steps:
             self.steps += 1
             [step] = self.random.choices(list(weights), list(weights.values()))
-            step(self.random.choice(self.clients))
+            client = self.random.choice(self.clients)
+            self.random.stored_document = functools.partial(stored_document, client.reference)
+            step(client)
         self.compare_data()
 
     def batch(self, size: int, is_atomic: bool) -> list[Command]:
@@ -167,6 +194,10 @@ class Round(contextlib.ExitStack):
     def command(self, client: Twin) -> None:
         for command in self.random.commands():
             client(*command)
+            # A wrong change then shows at the command that made it.
+            if command[0].startswith("JSON."):
+                for key in sorted({word for word in command if word.startswith("json:")}):
+                    client("JSON.GET", key)
 
     def pipeline(self, client: Twin) -> None:
         client.pipeline(self.batch(8, is_atomic=False))
@@ -178,7 +209,8 @@ class Round(contextlib.ExitStack):
     def script(self, client: Twin) -> None:
         for command in self.batch(1, is_atomic=True):
             # RESP3 maps and sets become Lua tables, whose order is unspecified.
-            has_map = command[0] in ("XINFO", "XREAD", "XREADGROUP", "LCS")
+            has_map = command[0] in ("XINFO", "XREAD", "XREADGROUP", "LCS", "BF.INFO")
+            has_map |= "EXPAND" in command
             if command[0] != "FLUSHDB":
                 client.script(self.random.choice(SCRIPTS[:2] if has_map else SCRIPTS), command)
 
@@ -200,6 +232,21 @@ class Round(contextlib.ExitStack):
 
     def bulk(self, client: Twin) -> None:
         client.pipeline(self.random.bulk())
+
+    def fill_filter(self, client: Twin) -> None:
+        count = self.random.choice([20, 130, 520])
+        client.pipeline(self.random.expand("(BF.MADD|BF.MEXISTS) bloom" + " many" * count))
+
+    def copy_filter(self, client: Twin) -> None:
+        source, target = self.random.sample(["bloom:0", "bloom:1"], 2)
+        chunks = dump_filter(client, source)
+        if self.random.chance(0.9):
+            client("DEL", target)
+        for iterator, data in chunks:
+            client(
+                "BF.LOADCHUNK", target, iterator, data[:-1] if self.random.chance(0.03) else data
+            )
+        self.compare_key(client, target)
 
     def block(self, client: Twin) -> None:
         pop, push = self.random.choice(QUEUES)
@@ -245,6 +292,8 @@ class Round(contextlib.ExitStack):
         if kind != "none":
             client(*(word.format(key) for word in READERS[kind].split()))
             client("PEXPIRETIME", key)
+        if kind == "MBbloom--":
+            dump_filter(client, key)
 
     def compare_data(self) -> None:
         for client, database in itertools.product(self.clients[: len(self.nodes)], range(16)):
@@ -258,12 +307,17 @@ def chosen_nodes(server: Server, at: str | None) -> dict[int, int]:
 
 
 def compare_with(judge: Judge, options: argparse.Namespace) -> bool:
-    templates = read_templates(judge.name, options.only.upper().split(",") if options.only else ())
+    only = options.only.upper().split(",") if options.only else []
+    # Valkey's modules have other replies, so only Redis judges their commands.
+    has_modules = judge.name == "redis" and modules.are_present()
+    templates = read_templates([judge.name, *(MODULE_MARKS if has_modules else ())], only)
+    is_modules_only = not read_templates([judge.name], only)
     if not templates:
         print(f"{judge}: no line of commands.txt for it has {options.only}")
         return len(options.judge or judges.VERSIONS) > 1
     # The timeouts of redis-server are as precise as its hz.
-    reference_setup = Setup("redis", redis_options=("--hz", "500"), redis_program=judge.program)
+    redis_options = "--hz", "500", *modules.load_options(judge.name)
+    reference_setup = Setup("redis", redis_options=redis_options, redis_program=judge.program)
     setup = reference_setup if options.server == "redis" else Setup.from_options(options)
     is_divided = options.divided or any(it.startswith("partitions=") for it in setup.settings)
 
@@ -282,11 +336,20 @@ def compare_with(judge: Judge, options: argparse.Namespace) -> bool:
                 if options.cold:
                     current.keep_values_cold()
                 try:
-                    current.run(options.steps, is_divided)
+                    current.run(options.steps, is_divided, is_modules_only)
                 except DifferenceError as error:
                     if error.kind not in differences:
                         print(f"{judge}, seed {seed}, step {current.steps}, {error}\n", flush=True)
                     differences[error.kind] += 1
+                except ConnectionError:
+                    if not has_modules or not tool.eventually(reference.dead_nodes, 30):
+                        raise
+                    print(f"{judge} crashed at seed {seed}, step {current.steps}, after:")
+                    print(*(f"    {show(c)}" for _, c in list(current.history)[-10:]), sep="\n")
+                    for crashed in (reference, server) if setup is reference_setup else [reference]:
+                        crashed.kill(1)
+                        crashed.start(1)
+                        crashed.wait_until_ready()
             steps += current.steps
             is_last = rounds >= options.rounds if options.rounds else time.monotonic() > deadline
             if is_last or server.dead_nodes() or (differences and not options.keep_going):
@@ -302,7 +365,9 @@ def main() -> bool:
     parser = tool.parser(__doc__)
     add = parser.add_argument
     judges.add_option(parser)
-    add("--only", metavar="WORD,...", help="only the lines of commands.txt with one of these words")
+    add(
+        "--only", metavar="WORD,...", help="only the lines of commands.txt with such a word or mark"
+    )
     add("--seed", type=int, default=1, help="seed of the first round (default: 1)")
     add("--seconds", type=float, default=10, help="time for each judge's rounds (default: 10)")
     add("--rounds", type=int, help="run this many rounds, whatever time they take")
@@ -313,6 +378,10 @@ def main() -> bool:
     options = parser.parse_args()
     # SORT ALPHA depends on the judge's locale.
     os.environ["LC_ALL"] = "C"
+    if not modules.are_present():
+        if options.only and not read_templates(judges.VERSIONS, options.only.upper().split(",")):
+            raise SetupError(f"no line of commands.txt has {options.only}. {modules.SKIPPED}")
+        print(modules.SKIPPED)
     results = [compare_with(judge, options) for judge in judges.from_options(options)]
     return all(results)
 

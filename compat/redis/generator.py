@@ -8,10 +8,13 @@ import re
 from collections.abc import Callable, Collection, Iterator
 from typing import NamedTuple
 
+from documents import Documents
 from resp import Command
 from tool import HERE
 
 TYPES = "string", "list", "hash", "set", "zset", "stream"
+# Marks of the lines that need the modules. The first two are also kinds of keys.
+MODULE_MARKS = "json", "bloom", "quirks"
 MAX, MIN = str(2**63 - 1), str(-(2**63))
 # No small positive integer: as a time to live, it would expire a key during the run.
 BAD_WORDS = "", "x", "-1", "0", "1.5", "nan", " 1", "+1", "(", "NX", "COUNT", MAX, str(2**63)
@@ -23,9 +26,11 @@ redis.register_function("PUSH", function(keys, args)
 end)"""
 CHOICES = {
     "bit": "0 1 7 8 13 64 100 #0 #1 #5",
+    "capacity": "1 2 3 5 10 64 100 1000 20000",
     "consumer": "alice bob carol",
     "count": "0 1 1 2 2 3 5 10 200",
     "database": "0 0 0 0 0 1 1 15 16",
+    "expansion": "0 1 2 2 3 4 10",
     "float": "0 1 -1 0.1 1.1 -2.5 1e3 3.0e-5 1e17 .5 5. 0x10 inf 123456.789",
     "group": "g1 g1 g1 g2",
     "how": "SUM MIN MAX",
@@ -36,6 +41,7 @@ CHOICES = {
     "page": "3 50 1000",
     "pattern": r"* * s* *:1 ? [a-c] [^a]* m1* *\:0 *e?:*",
     "radius": "0 1 50 200 1000 30000 500000",
+    "rate": "0.01 0.01 0.1 0.001 1e-6 1e-12 .03 0.25 0.3 0.5 0.999",
     "regex": r"a ^a.*b$ [0-9]+ (a|B){2} ^[^a-c]*$ \d\.\d c?d$ ^-?[[:digit:]]{3,} ( a{2 (a)\1",
     "score": "0 1 1 2 3 -1 -7 1.5 2.25 0.1 100 1e20 1e-7 inf -inf +inf",
     "sha": f"{hashlib.sha1(b'return 1').hexdigest()} {'f' * 40}",
@@ -80,13 +86,17 @@ def parse(template: str) -> Group:
     return group("(")
 
 
-def read_templates(judge: str, only: Collection[str]) -> list[str]:
-    """Returns the lines for this judge. If `only` has words, a line must contain one of them."""
+def read_templates(marks: Collection[str], only: Collection[str]) -> list[str]:
+    """Returns the lines with no mark or one of `marks`. `only` selects by a word or the mark."""
     templates = []
     for line in (HERE / "commands.txt").read_text().splitlines():
-        if found := re.fullmatch(r"(?:@(redis|valkey) )?(?:(\d+)x )?([^#].*)", line):
-            is_wanted = not only or any(word in only for word in re.findall(r"[\w-]+", found[3]))
-            if is_wanted and found[1] in (None, judge):
+        if found := re.fullmatch(r"(?:@(\w+) )?(?:(\d+)x )?([^#].*)", line):
+            words = re.findall(r"[\w.-]+", found[3])
+            if found[1] in MODULE_MARKS:
+                words.append(found[1].upper())
+            is_wanted = not only or any(word in only for word in words)
+            is_hidden = found[1] == "quirks" and "QUIRKS" not in only
+            if is_wanted and not is_hidden and found[1] in (None, *marks):
                 templates += [found[3]] * int(found[2] or 1)
     return templates
 
@@ -100,11 +110,17 @@ class Generator(random.Random):
         super().__init__(seed)
         self.templates, self.is_sent = templates, is_sent
         self.last_id = 20
+        self.last_key = ""
+        self.documents = Documents(self)
+        # Returns the judge's document at a key, or "". It depends only on the seed.
+        self.stored_document: Callable[[str], str] = lambda _: ""
         self.values: dict[str, Callable[[], object]] = {
             **{name: functools.partial(self.choice, s.split()) for name, s in CHOICES.items()},
             **{name: functools.partial(self.key, name) for name in TYPES},
             **{name: functools.partial(self.own_key, name) for name in ("hll", "geo", "lexset")},
+            **self.documents.words(),
             "array": lambda: self.own_key("array"),
+            "bloom": lambda: self.own_key("bloom"),
             "bound": lambda: self.choice(["", "", "("]) + self.one("(score|index|-inf|+inf)"),
             "date": lambda: FIRST_DATE + self.randrange(5),
             "datems": lambda: FIRST_DATE * 1000 + self.randrange(5000),
@@ -112,6 +128,7 @@ class Generator(random.Random):
             "high": lambda: self.choice(["+", "+", self.id(), "(" + self.id()]),
             "id": self.id,
             "index": lambda: self.randint(*self.choice([(-2, 2), (-6, 9), (-1, 0), (-900, 900)])),
+            "json": self.json_key,
             "key": lambda: self.key(self.choice(TYPES)),
             "lat": lambda: round(self.uniform(*self.choice([(37, 40), (37, 40), (-85, 85)])), 6),
             "lex": lambda: self.choice(["-", "+", "[" + self.member(), "(" + self.member()]),
@@ -123,6 +140,7 @@ class Generator(random.Random):
             "millis": lambda: self.randrange(10**9, 10**12),
             "newid": self.new_id,
             "north": lambda: round(self.uniform(36, 41), 6),
+            "same": lambda: self.last_key,
             "seconds": lambda: self.randrange(10**6, 10**9),
             "text": lambda: "".join(self.choices("abcd", k=self.randrange(20))),
             "value": lambda: self.one("(member|member|integer|float|text)"),
@@ -135,7 +153,16 @@ class Generator(random.Random):
         return f"{self.choice(TYPES) if self.chance(0.03) else kind}:{self.choice('00012')}"
 
     def own_key(self, kind: str) -> str:
-        return "WRONG" if self.chance(0.03) else f"{kind}:{self.choice('0001')}"
+        self.last_key = "WRONG" if self.chance(0.03) else f"{kind}:{self.choice('0001')}"
+        return self.last_key
+
+    def json_key(self) -> str:
+        key = self.own_key("json")
+        self.documents.aim_at(self.stored_document(key))
+        return key
+
+    def uses(self, word: str) -> bool:
+        return any(word in template.split() for template in self.templates)
 
     def member(self) -> str:
         if self.chance(0.03):

@@ -3,12 +3,14 @@
 import re
 from collections.abc import Iterable
 
+import modules
 from generator import FIRST_DATE
 from resp import Command, Reply
 
 UNORDERED = {"KEYS", "HKEYS", "HVALS", "SMEMBERS", "SINTER", "SUNION", "SDIFF", "SCAN", "SSCAN"}
 UNORDERED_PAIRS = {"HGETALL", "HSCAN", "ZSCAN"}
 RANDOM = {"RANDOMKEY", "SPOP", "SRANDMEMBER", "HRANDFIELD", "ZRANDMEMBER"}
+SIZES = {"JSON.DEBUG MEMORY", "MEMORY USAGE"}
 UNITS_PER_SECOND = {"TTL": 1, "EXPIRETIME": 1, "PTTL": 1000, "PEXPIRETIME": 1000}
 TOLERANCE_SECONDS = 30
 VARYING_FIELDS = {"idle", "seen-time", "radix-tree-keys", "radix-tree-nodes"}
@@ -79,6 +81,10 @@ def unsigned_zero(reply: Reply) -> Reply:
 
 def normalise(command: Command, reply: Reply) -> Reply:
     name = command[0]
+    if " ".join(command[:2]) in SIZES and reply.kind != "-":
+        return shape(reply)
+    if name.startswith("JSON."):
+        return modules.normalise_json(command, reply)
     if reply.kind in "+-":
         return reply
     if name.startswith("GEO") or "DISTANCES" in command:

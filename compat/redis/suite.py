@@ -128,6 +128,9 @@ class Suite(ABC):
     def launch(self, unit: str, server: Server) -> Process:
         """Starts the driver, with `skip` and `events` in the server's folder."""
 
+    def judge_options(self, unit: str) -> tuple[str, ...]:
+        return ()
+
     def setup_for(self, unit: str) -> Setup:
         return self.setup
 
@@ -178,7 +181,9 @@ class Suite(ABC):
         path = CACHE / f"baseline-{self.source.name}-{version}{mode}" / f"{unit}.json"
         if self.options.new_baseline or not path.exists():
             setup = Setup("redis", data=self.setup.data, redis_program=self.judge.program)
-            setup = dataclasses.replace(setup, is_cluster=self.setup.is_cluster)
+            setup = dataclasses.replace(
+                setup, is_cluster=self.setup.is_cluster, redis_options=self.judge_options(unit)
+            )
             outcome = self.run_unit(unit, setup, set())
             if outcome.abort:
                 raise SetupError(f"{unit} aborts on redis-server: {outcome.abort}")

@@ -3,7 +3,8 @@
 
 For each command and subcommand it compares arity, flags, key positions, the access to keys, and
 the ACL categories. It also lists the commands and options that Squall lacks. The first judge that
-has a command decides. table.txt has the differences that are intended.
+has a command decides. table.txt has the differences that are intended. The JSON and Bloom
+commands are compared if SQUALL_JUDGE_MODULES is set.
 """
 
 import fnmatch
@@ -11,6 +12,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 import judges
+import modules
 import tool
 from replies import pairs
 from resp import Connection, Reply
@@ -19,7 +21,7 @@ from servers import Setup
 # They describe states and facilities of a Redis process that a node does not have.
 IGNORED_FLAGS = {
     *("loading", "stale", "no_async_loading", "asking", "sentinel", "only_sentinel"),
-    *("skip_monitor", "skip_slowlog", "skip_commandlog", "no_mandatory_keys", "all_dbs"),
+    *("skip_monitor", "skip_slowlog", "skip_commandlog", "no_mandatory_keys", "all_dbs", "module"),
 }
 # The words of a key specification that decide which key patterns of a user grant it.
 ACCESS = {"access", "insert", "update", "delete", "not_key"}
@@ -66,7 +68,10 @@ def read_table(connection: Connection) -> dict[str, Row]:
     table = {}
     for command in (*commands, *(child for parent in commands for child in parent.items[9].items)):
         name, arity, flags, first, last, step, shown, _, keys, *_ = command.items
-        if "module" in texts(flags):
+        if name.text.lower().startswith(modules.PREFIXES):
+            if not modules.are_present():
+                continue
+        elif "module" in texts(flags):
             continue
         categories = {f"@{category}" for category, names in members.items() if name.text in names}
         if categories != texts(shown):
@@ -123,11 +128,18 @@ def main() -> bool:
     parser.add_argument("--all", action="store_true", help="also list the intended differences")
     options = parser.parse_args()
     chosen = judges.from_options(options)
-    references = [table_of(Setup("redis", redis_program=judge.program)) for judge in chosen]
+    if not modules.are_present():
+        print(modules.SKIPPED)
+    references = [
+        table_of(Setup("redis", redis_options=modules.load_options(name), redis_program=program))
+        for name, _, program in chosen
+    ]
     table = table_of(Setup("squall"))
     found = list(compare(references, table))
     lines = (tool.HERE / "table.txt").read_text().splitlines()
     patterns = [line for line in lines if line and not line.startswith("#")]
+    if not modules.are_present():
+        patterns = [pattern for pattern in patterns if not pattern.startswith(modules.PREFIXES)]
     intended = {pattern: fnmatch.filter(found, pattern) for pattern in patterns}
     problems = [line for line in found if not any(line in some for some in intended.values())]
     if not options.judge:

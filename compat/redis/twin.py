@@ -9,7 +9,7 @@ import replies
 from resp import Command, Connection, Reply
 
 History = deque[tuple[str, Command]]
-KEY = re.compile(r"\w+:\d|TMP2?|WRONG|Q\d")
+KEY = re.compile(r"\w+:\d|TMP2?|WRONG|DOC|LOOSE|Q\d")
 # For each random command: the command that lists what it can return.
 POPULATIONS = {
     "RANDOMKEY": ["KEYS", "*"],
