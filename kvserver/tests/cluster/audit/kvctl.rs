@@ -33,7 +33,7 @@ fn changes_of_keys_and_of_the_cluster_have_lines() {
         assert!(line["port"] == "rpc" && line["address"].is_string(), "{line}");
     }
     for id in cluster.ids() {
-        assert_eq!(matching(&cluster, id, &json!({ "command": "get" })), [json!(0); 0]);
+        assert!(matching(&cluster, id, &json!({ "command": "get" })).is_empty());
     }
 }
 

@@ -205,18 +205,13 @@ impl AuditLog {
     fn shown_arguments(&self, line: &Line, call: &Call) -> usize {
         const ALL: usize = usize::MAX;
         let is_data = call.spec.action.local.is_none() || call.spec.has(flag::PUBSUB);
+        // The code of a library counts as a value.
+        let has_values =
+            matches!(line.event, Event::Command | Event::Write) || call.spec.has(flag::LUA);
         match (line.event, &line.outcome) {
             (Event::Refusal | Event::Flush, _) => 0,
-            // The code of a library counts as a value.
-            _ if matches!(line.event, Event::Command | Event::Write)
-                || call.spec.has(flag::LUA) =>
-            {
-                if self.settings.has_values && is_data {
-                    ALL
-                } else {
-                    0
-                }
-            }
+            _ if has_values && is_data && self.settings.has_values => ALL,
+            _ if has_values => 0,
             (_, Outcome::Ok) => ALL,
             // The name of the user or the setting.
             (_, Outcome::Uncertain) => 1,

@@ -102,6 +102,7 @@ mod tests {
         let files = Files::new(dir.path().join("new/log"), 6, 3);
         assert_eq!(append_all(&files, b"a\nbb\ncc\n"), ["cc\n", "a\nbb\n", "", ""]);
         assert_eq!(append_all(&files, b"too long\nd\n"), ["d\n", "too long\n", "cc\n", ""]);
+        assert_eq!(append_all(&files, b"eeee\n"), ["eeee\n", "d\n", "too long\n", ""]);
     }
 
     #[test]
