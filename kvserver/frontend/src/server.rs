@@ -270,6 +270,7 @@ fn spawn_connection(
         None => format!("redis-connection addr={peer}"),
     };
     squall_hook::spawn_named(name, move || {
+        let _listed = Listed { tasks, key };
         let mut task = MovableTask::new(TaskKind::Connection);
         // Before the TLS handshake, which is long.
         front.shared.workers.follow(&mut task);
@@ -281,9 +282,24 @@ fn spawn_connection(
             log::debug!("connection of Redis client {peer}: {error}");
         }
         linger(&stream);
-        tasks.state.lock().connections.remove(&key);
-        tasks.ended.notify_all();
     });
+}
+
+/// Closes a connection when its task ends. After a panic, its client would otherwise wait for ever.
+struct Listed {
+    tasks: Arc<Tasks>,
+    key: u64,
+}
+
+impl Drop for Listed {
+    fn drop(&mut self) {
+        let stream = self.tasks.state.lock().connections.remove(&self.key);
+        if let Some(stream) = stream.filter(|_| std::thread::panicking()) {
+            // It fails only if the client has left.
+            let _ = stream.socket().shutdown(std::net::Shutdown::Both);
+        }
+        self.tasks.ended.notify_all();
+    }
 }
 
 /// Returns the encoded error for a client that may not connect. `connections` includes it.
