@@ -8,7 +8,7 @@ use crate::code::*;
 use crate::packed::Listpack;
 use crate::stream::halves;
 use crate::writer::finish_payload;
-use crate::{ArrayPart, Element, Format, Kind, Producers, StreamId};
+use crate::{ArrayPart, Element, Format, Kind, ModuleValue, Producers, StreamId};
 
 /// Redis's default limits for a node of a stream.
 const NODE_ENTRIES_MAX: i64 = 100;
@@ -65,8 +65,9 @@ impl Counted {
 /// ```
 #[derive(Debug)]
 pub struct Encoder {
-    /// `None` for an array.
+    /// `None` for an array, and for the value of a module.
     kind: Option<Kind>,
+    module_value: Option<ModuleValue>,
     /// Of an array.
     next_index: u64,
     items: Counted,
@@ -84,7 +85,13 @@ impl Encoder {
     /// Starts an empty array, for [`Encoder::push_part`].
     pub fn new_array() -> Self {
         let (items, fields, stream) = Default::default();
-        Self { kind: None, next_index: 0, items, fields, stream }
+        Self { kind: None, module_value: None, next_index: 0, items, fields, stream }
+    }
+
+    /// Takes a whole JSON document or Bloom filter.
+    #[doc(hidden)]
+    pub fn of_module(value: ModuleValue) -> Self {
+        Self { module_value: Some(value), ..Self::new_array() }
     }
 
     /// Adds a part of an array. Each later payload repeats the next index.
@@ -96,7 +103,7 @@ impl Encoder {
     }
 
     pub(crate) fn is_array(&self) -> bool {
-        self.kind.is_none()
+        self.kind.is_none() && self.module_value.is_none()
     }
 
     /// Starts a stream in the layout of Redis 8.8, which has producers and released entries. Only
@@ -172,6 +179,10 @@ impl Encoder {
             return self.move_expiring_to(out, format == Format::Valkey9, earliest_ms);
         }
         self.fields.clear();
+        if let Some(value) = &self.module_value {
+            value.encode(out);
+            return MODULE;
+        }
         let Some(kind) = self.kind else {
             let Counted { count, bytes } = take(&mut self.items);
             put_length(out, count);

@@ -28,6 +28,7 @@ mod code;
 mod encoder;
 mod error;
 mod input;
+mod module;
 mod packed;
 mod producers;
 mod reader;
@@ -38,6 +39,8 @@ mod writer;
 pub use array::{ARRAY_INDEX_MAX, ArrayKey, ArrayPart};
 pub use encoder::Encoder;
 pub use error::{Cause, Error};
+#[doc(hidden)]
+pub use module::{Filter, FilterHeader, LayerHeader, ModuleKey, ModuleValue};
 pub use producers::{Message, Producers};
 pub use reader::{Item, Key, Payload, Reader, Record};
 pub use writer::{Format, Writer};

@@ -4,8 +4,11 @@ use std::io::Read;
 
 use crate::code::*;
 use crate::input::Input;
+use crate::module::ModuleId;
 use crate::packed::parse;
-use crate::{ArrayKey, ArrayPart, CRC, Cause, Element, Error, Kind, Producers};
+use crate::{
+    ArrayKey, ArrayPart, CRC, Cause, Element, Error, Kind, ModuleKey, ModuleValue, Producers,
+};
 
 const FIRST_VERSION_WITH_CHECKSUM: u16 = 5;
 
@@ -48,6 +51,9 @@ pub enum Item {
 pub enum Record {
     Item(Item),
     Array(ArrayKey),
+    /// Only after [`Reader::with_module_values`].
+    #[doc(hidden)]
+    Module(ModuleKey),
 }
 
 /// Reads an RDB file, and no byte after it. See the [example](crate).
@@ -65,6 +71,9 @@ pub struct Reader<R> {
     database: u64,
     /// The encoding of the value that comes next.
     unread: Option<u8>,
+    /// The value of the latest [`Record::Module`].
+    module_value: Option<ModuleValue>,
+    reads_module_values: bool,
     skips_module_keys: bool,
     has_ended: bool,
 }
@@ -76,12 +85,27 @@ impl<R: Read> Reader<R> {
         let header = input.array::<9>()?;
         let digits = header.strip_prefix(b"REDIS").or(header.strip_prefix(b"VALKEY"));
         input.version = digits.and_then(parse).ok_or(Error { offset: 0, cause: Cause::NotRdb })?;
-        Ok(Self { input, database: 0, unread: None, skips_module_keys: false, has_ended: false })
+        Ok(Self {
+            input,
+            database: 0,
+            unread: None,
+            module_value: None,
+            reads_module_values: false,
+            skips_module_keys: false,
+            has_ended: false,
+        })
     }
 
     /// Sets whether a key of a module is an [`Item::Skipped`] instead of an error.
     pub fn skip_module_keys(self, skips_module_keys: bool) -> Self {
         Self { skips_module_keys, ..self }
+    }
+
+    /// Makes [`Reader::next_record`] return the keys of JSON documents and of Bloom filters.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_module_values(self) -> Self {
+        Self { reads_module_values: true, ..self }
     }
 
     /// Returns the RDB version in the header.
@@ -99,9 +123,9 @@ impl<R: Read> Reader<R> {
         match self.next_record()? {
             None => Ok(None),
             Some(Record::Item(item)) => Ok(Some(item)),
-            Some(Record::Array(_)) => {
-                let version = self.input.version;
-                Err(self.input.error(Cause::UnknownType { code: ARRAY, version }))
+            Some(record) => {
+                let code = if matches!(record, Record::Array(_)) { ARRAY } else { MODULE };
+                Err(self.input.error(Cause::UnknownType { code, version: self.input.version }))
             }
         }
     }
@@ -110,7 +134,7 @@ impl<R: Read> Reader<R> {
     pub fn next_record(&mut self) -> Result<Option<Record>, Error> {
         self.read_array(|_| Ok::<_, Error>(()))?;
         self.read_value(|_| Ok::<_, Error>(()))?;
-        self.input.producers = None;
+        (self.input.producers, self.module_value) = (None, None);
         let item = |item| Ok(Some(Record::Item(item)));
         let mut expiry_ms = None;
         while !self.has_ended {
@@ -133,7 +157,9 @@ impl<R: Read> Reader<R> {
                         (name, value) => Item::Aux { name, value },
                     });
                 }
-                code @ (MODULE | MODULE_UNTAGGED | MODULE_AUX) => return item(self.skip(code)?),
+                code @ (MODULE | MODULE_UNTAGGED | MODULE_AUX) => {
+                    return self.module(code, expiry_ms).map(Some);
+                }
                 ARRAY if input.version < VALKEY_VERSION => {
                     let key =
                         ArrayKey { database: self.database, name: input.string()?, expiry_ms };
@@ -173,6 +199,12 @@ impl<R: Read> Reader<R> {
         self.input.producers.take()
     }
 
+    /// Returns the value of the latest key, if that is a [`Record::Module`].
+    #[doc(hidden)]
+    pub fn take_module_value(&mut self) -> Option<ModuleValue> {
+        self.module_value.take()
+    }
+
     fn end(&mut self) -> Result<(), Error> {
         // A server with `rdbchecksum no` writes 0.
         let valid = [self.input.digest.clone().finalize(), 0];
@@ -185,31 +217,22 @@ impl<R: Read> Reader<R> {
         Ok(())
     }
 
-    /// Skips a module's data, in which a tag precedes each integer, float, double and string.
-    fn skip(&mut self, code: u8) -> Result<Item, Error> {
+    /// Reads or skips a module's data.
+    fn module(&mut self, code: u8, expiry_ms: Option<u64>) -> Result<Record, Error> {
         let input = &mut self.input;
         let mut key = (code != MODULE_AUX).then(|| input.string()).transpose()?;
-        let module = module_name(input.length()?);
+        let id = ModuleId(input.length()?);
+        let is_read = code == MODULE && self.reads_module_values && id.is_known();
+        if let Some(name) = key.take_if(|_| is_read) {
+            self.module_value = Some(input.module_value(id)?);
+            return Ok(Record::Module(ModuleKey { database: self.database, name, expiry_ms }));
+        }
+        let module = id.name();
         if let Some(key) = key.take_if(|_| code == MODULE_UNTAGGED || !self.skips_module_keys) {
             return Err(input.error(Cause::Module { key, module }));
         }
-        loop {
-            match input.length()? {
-                0 => return Ok(Item::Skipped { module, key }),
-                1 | 2 => input.skip_lengths(1)?,
-                3 => _ = input.array::<4>()?,
-                4 => _ = input.array::<8>()?,
-                5 => _ = input.string()?,
-                _ => return Err(input.error(Cause::Malformed("module data"))),
-            }
-        }
+        input.skip_module_value().map(|()| Record::Item(Item::Skipped { module, key }))
     }
-}
-
-/// An id has nine characters of URL-safe Base64, then 10 bits of version.
-fn module_name(id: u64) -> String {
-    let letters = Vec::from_iter(('A'..='Z').chain('a'..='z').chain('0'..='9').chain(['-', '_']));
-    (0..9).map(|at| letters[(id >> (58 - 6 * at)) as usize & 63]).collect()
 }
 
 /// A reply of `DUMP` or `FUNCTION DUMP` with a valid footer. See [`Encoder`](crate::Encoder) for an
@@ -265,6 +288,34 @@ impl<'a> Payload<'a> {
         input.byte()?;
         input.sparse_array(&mut visit)?;
         Ok(input.ensure(input.offset == self.body.len() as u64, "end of the payload")?)
+    }
+
+    /// Returns the name of the value's type, if that belongs to a module.
+    #[doc(hidden)]
+    pub fn module(&self) -> Option<String> {
+        self.module_input().map(|(id, _)| id.name())
+    }
+
+    /// Whether the value is a JSON document or a Bloom filter, which have no [`Kind`].
+    #[doc(hidden)]
+    pub fn has_module_value(&self) -> bool {
+        self.module_input().is_some_and(|(id, _)| id.is_known())
+    }
+
+    /// Reads such a value.
+    #[doc(hidden)]
+    pub fn read_module_value(&self) -> Result<ModuleValue, Error> {
+        let known = self.module_input().filter(|(id, _)| id.is_known());
+        let (id, mut input) = self.input().require(known, "module data")?;
+        let value = input.module_value(id)?;
+        input.ensure(input.offset == self.body.len() as u64, "end of the payload").map(|()| value)
+    }
+
+    /// Returns the id of a module's value, and the input after it.
+    fn module_input(&self) -> Option<(ModuleId, Input<&'a [u8]>)> {
+        let mut input = self.input();
+        input.byte().ok().filter(|code| *code == MODULE)?;
+        Some((ModuleId(input.length().ok()?), input))
     }
 
     /// Returns the type of the value.
