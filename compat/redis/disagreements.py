@@ -15,6 +15,15 @@ from resp import Command, Reply
 NOT_SENT = {
     "redis": {
         "Only Valkey takes a start without an end.": r"^BITCOUNT,[^,]*,[^,]*$",
+        # The rest are defects of the modules; README.md lists them.
+        "Redis checks the arity later.": r"^BF.DEBUG(?!,[^,]*$)|^JSON.DEBUG(?!,MEMORY,)",
+        "Redis ignores some paths that are no UTF-8.": r'^JSON\.(?!SET,TMP,).*(\xff|\xc3")',
+        "An index selected twice deletes two items.": r"^JSON.(DEL|FORGET),[^,]*,.*(,|\.\..*\.\.)",
+        "A value within a cleared one fails the rest.": r"^JSON.CLEAR,.*\.\.",
+        "Of several arrays, another is the last.": (
+            r"""^JSON.ARR(INSERT|POP|TRIM),[^,]*,(?!\$[.\[]).*(\*|\.\.|\?|['"] ?, ?['"])"""
+        ),
+        "A pattern with a backslash matches nothing.": r"^JSON\..*=~ ?.\\",
     },
     "valkey": {
         "Valkey reads no hexadecimal weight, which this would store.": r"^(?!H?INCRBYFL).*,0x10\b",

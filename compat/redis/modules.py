@@ -71,6 +71,9 @@ def sort_members(text: str) -> str:
 
 
 def normalise_json(command: Command, reply: Reply) -> Reply:
+    if reply.kind == "-" and command[0] == "JSON.MSET":
+        # Of several faults, each server reports another. JSON.SET has the same errors.
+        return reply._replace(text="an error")
     if reply.kind == "-":
         return reply._replace(text=PATH_ERROR.sub("Error occurred at position ...", reply.text))
     if command[0] == "JSON.GET" and reply.kind == "$":

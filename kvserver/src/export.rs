@@ -43,8 +43,9 @@ pub fn convert(file: &Path, newer: Format, out: &mut dyn Write) -> Result<Export
     let view = load(file, &mut |_| ())?;
     let failed = |source| BackupError::Io { action: "convert", path: file.to_owned(), source };
     let (format, keys) = view.write_rdb(Content::Everything, newer, out).map_err(failed)?;
-    let Caveats { valkey_libraries, disputed_streams } = view.caveats().map_err(failed)?;
-    Ok(Exported { format, keys, valkey_libraries, disputed_streams })
+    let Caveats { valkey_libraries, disputed_streams, documents, filters } =
+        view.caveats().map_err(failed)?;
+    Ok(Exported { format, keys, valkey_libraries, disputed_streams, documents, filters })
 }
 
 /// Loads the keys of a backup. `progress` receives the bytes loaded so far.

@@ -72,6 +72,9 @@ pub const JOURNAL: u32 = 7;
 /// that has taken part in one has format 11.
 pub const CROSS_PARTITION: u32 = 7;
 
+/// From this level on the store has JSON documents and Bloom filters, which Redis has as modules.
+pub const MODULE_TYPES: u32 = 7;
+
 /// Returns the version of Redis whose commands a cluster at this level has. Clients choose their
 /// commands by it.
 pub const fn redis_version(level: u32) -> &'static str {

@@ -33,6 +33,7 @@ mod credentials;
 mod damaged_disk;
 mod disasters;
 mod discovery;
+mod documents;
 mod encryption;
 mod eviction;
 mod exactly_once;

@@ -232,6 +232,25 @@ await scenario("collections of every type are created, changed and paged", {}, a
   await row("18446744073709551614 end");
 });
 
+await scenario("a document is edited, and a filter takes an item", {}, async () => {
+  redis("-n", 9, "JSON.SET", "document", "$", '{"z":1.0,"a":["中"]}');
+  redis("-n", 9, "BF.ADD", "filter", "first");
+  await open("keys");
+  await page.getByLabel("Database").selectOption("9");
+  await press("document");
+  await press("Edit");
+  const text = page.getByRole("dialog").getByLabel("JSON");
+  await text.fill((await text.inputValue()).replace("1.0", "2.0"));
+  await press("OK");
+  await page.locator(".key-panel", { hasText: "2.0" }).waitFor();
+  assert.equal(redis("-n", 9, "JSON.GET", "document"), '{"z":2.0,"a":["中"]}');
+  await press("filter");
+  await press("Add");
+  await page.getByRole("dialog").getByLabel("Value").fill("second");
+  await press("OK");
+  await row("Number of items inserted 2");
+});
+
 await scenario("text with Windows line ends is readable, and keeps them", {}, async () => {
   const text = "\ufeff第一行\r\nC:\\第二行";
   redis("-n", 4, "SET", "note", text);

@@ -1,9 +1,11 @@
 //! Fills in the replies of a transcript: from Redis, Valkey or our server, as each is marked.
 
+use std::ffi::OsString;
 use std::fmt::Display;
 use std::io::{BufRead, BufReader};
 use std::iter::zip;
 use std::net::{Ipv4Addr, TcpListener};
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
 use squall_resp::Protocol;
@@ -16,6 +18,8 @@ use crate::{Connections, Server};
 
 /// Another process can take a free port before redis-server does.
 const START_ATTEMPTS: usize = 5;
+/// Names the folder with Redis's modules, as for `compat/redis/`.
+const MODULES: &str = "SQUALL_JUDGE_MODULES";
 
 /// A server whose replies count as correct. `compat/redis/judges.py` installs these versions.
 #[derive(Clone, Copy)]
@@ -44,6 +48,10 @@ pub fn record<S: Server>(
 ) -> Vec<String> {
     let mut mismatches = Vec::new();
     for section in &mut transcript.sections {
+        let Some(modules) = module_options(&section.steps) else {
+            eprintln!("a section of JSON or Bloom filters keeps its replies: {MODULES} is not set");
+            continue;
+        };
         for source in [Source::Redis, Source::Valkey, Source::Squall] {
             let is_wanted = |step: &Step| {
                 step.source == source && (scope == Scope::All || step.reply.is_none())
@@ -53,8 +61,12 @@ pub fn record<S: Server>(
             }
             let is_included = |step: &Step| step.source <= source;
             let replies = match source {
-                Source::Redis => play(section, |protocol| REDIS.start(protocol), is_included),
-                Source::Valkey => play(section, |protocol| VALKEY.start(protocol), is_included),
+                Source::Redis => {
+                    play(section, |protocol| REDIS.start(protocol, &modules), is_included)
+                }
+                Source::Valkey => {
+                    play(section, |protocol| VALKEY.start(protocol, &[]), is_included)
+                }
                 Source::Squall => play(section, &start, is_included),
             };
             for (step, replies) in zip(&mut section.steps, replies) {
@@ -68,6 +80,19 @@ pub fn record<S: Server>(
         }
     }
     mismatches
+}
+
+/// Returns the options that load the modules which `steps` need; `None` if they are not there.
+fn module_options(steps: &[Step]) -> Option<Vec<OsString>> {
+    let is_of_module = |step: &Step| {
+        step.request.split(' ').any(|word| word.starts_with("JSON.") || word.starts_with("BF."))
+    };
+    if !steps.iter().any(is_of_module) {
+        return Some(Vec::new());
+    }
+    let folder = PathBuf::from(std::env::var_os(MODULES)?);
+    let option = |file| ["--loadmodule".into(), folder.join(file).into()];
+    Some(["rejson.so", "redisbloom.so"].into_iter().flat_map(option).collect())
 }
 
 fn fill_in(step: &mut Step, replies: &Replies) {
@@ -95,8 +120,8 @@ impl Drop for RedisServer {
 }
 
 impl Judge {
-    fn start(self, protocol: Protocol) -> Connections {
-        let started = (0..START_ATTEMPTS).find_map(|_| self.try_start(protocol));
+    fn start(self, protocol: Protocol, options: &[OsString]) -> Connections {
+        let started = (0..START_ATTEMPTS).find_map(|_| self.try_start(protocol, options));
         started.unwrap_or_else(|| self.missing("it does not start, or has another version"))
     }
 
@@ -108,13 +133,14 @@ impl Judge {
         )
     }
 
-    fn try_start(self, protocol: Protocol) -> Option<Connections> {
+    fn try_start(self, protocol: Protocol, options: &[OsString]) -> Option<Connections> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0));
         let address = listener.and_then(|listener| listener.local_addr()).expect("a port is free");
         let directory = tempfile::tempdir().expect("the temporary directory is writable");
         let process = Command::new(self.program)
             .args(["--bind", "127.0.0.1", "--port", &address.port().to_string()])
             .args(["--save", "", "--enable-debug-command", "yes"])
+            .args(options)
             .current_dir(&directory)
             .stdout(Stdio::piped())
             .spawn()

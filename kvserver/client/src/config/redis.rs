@@ -70,7 +70,7 @@ const ROWS: &[(&str, Equivalent)] = &[
         "cluster-announce-* replica-announce-* slave-announce-*",
         Instead("set the node's announced address"),
     ),
-    ("loadmodule", Instead("check that no client needs the module; nodes load none")),
+    ("loadmodule", Instead("nodes load no module, but have JSON and Bloom filters built in")),
     ("tls-ca-cert-dir", Instead("join the CAs' certificates in the file of tls_ca_certificate")),
     ("tls-key-file-pass", Instead("decrypt the key, and restrict who may read its file")),
     ("tls-auth-clients", Instead("set tls_auth_clients, which takes the same values")),

@@ -101,7 +101,8 @@ pub trait Server {
     #[doc(hidden)]
     fn convert(&self, backup: &Path, newer: Format, out: &mut dyn Write) -> Result<Exported> {
         let (format, keys) = self.export(backup, newer, out)?;
-        Ok(Exported { format, keys, valkey_libraries: Vec::new(), disputed_streams: Vec::new() })
+        let (valkey_libraries, disputed_streams, documents, filters) = Default::default();
+        Ok(Exported { format, keys, valkey_libraries, disputed_streams, documents, filters })
     }
     /// Returns an empty store at a feature level, whose time stays at a Unix time.
     fn scratch_store(&self, _level: u32, _: Limits, _now_ms: u64) -> Result<Box<dyn ScratchStore>> {
@@ -132,6 +133,9 @@ pub struct Exported {
     pub valkey_libraries: Vec<Vec<u8>>,
     /// The keys of the streams that the latest servers cannot read.
     pub disputed_streams: Vec<Vec<u8>>,
+    /// How many of the keys are JSON documents, and how many Bloom filters.
+    pub documents: u64,
+    pub filters: u64,
 }
 
 /// Where the state of a recovered partition comes from.

@@ -24,6 +24,7 @@ macro_rules! groups {
 
 groups! {
     Array = "array",
+    Bloom = "bf",
     Bitmap = "bitmap",
     Cluster = "cluster",
     Connection = "connection",
@@ -31,6 +32,7 @@ groups! {
     Geo = "geo",
     Hash = "hash",
     HyperLogLog = "hyperloglog",
+    Json = "json",
     List = "list",
     PubSub = "pubsub",
     Scripting = "scripting",
@@ -53,6 +55,16 @@ impl Group {
             groups = rest;
         }
         panic!("a row names a group that command/group.rs lacks")
+    }
+
+    /// Returns the name of the module that has these commands in Redis.
+    #[doc(hidden)]
+    pub const fn module(self) -> Option<&'static str> {
+        match self {
+            Self::Bloom => Some("bf"),
+            Self::Json => Some("ReJSON"),
+            _ => None,
+        }
     }
 }
 
@@ -89,7 +101,8 @@ impl Spec {
             ("list", gained(flag::ACL_COLLECTIONS)),
             ("admin", self.has(flag::ADMIN) || gained(flag::ACL_ADMIN)),
             ("fast", self.has(flag::FAST)),
-            ("slow", !self.has(flag::FAST)),
+            // As in Redis, the commands of modules are not in that category.
+            ("slow", !self.has(flag::FAST) && self.group.module().is_none()),
             ("blocking", self.has(flag::BLOCKING) || gained(flag::AWAITS_NODES)),
             ("dangerous", self.has(flag::ADMIN | flag::DANGEROUS)),
             ("connection", gained(flag::ACL_CONNECTION)),
@@ -110,6 +123,7 @@ impl Spec {
             Group::Server | Group::Cluster => {
                 self.has(flag::WRITE | flag::ALL_KEYS).then_some("keyspace")
             }
+            Group::Bloom => Some("bloom"),
             Group::SortedSet => Some("sortedset"),
             Group::Transactions => Some("transaction"),
             group => Some(group.name()),

@@ -164,7 +164,7 @@ mod tests {
         (4, (312, 861940160)),
         (5, (28, 56820433)),
         (6, (112, 3661279400)),
-        (7, (16, 1559816938)),
+        (7, (55, 2227141523)),
     ];
 
     #[test]
@@ -218,6 +218,7 @@ mod tests {
             Remember,
             Listen,
             Origin,
+            TryMset,
         ] {
             assert_eq!(command.spec().name, format!("{command:?}").to_lowercase());
         }

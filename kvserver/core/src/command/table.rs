@@ -39,14 +39,17 @@
 
 use squall_api::features::{LEVEL, USERS};
 
+use super::data_types::bloom::Items::{Many, One};
 use super::data_types::geo::Form;
+use super::data_types::json::scalars::Operation::{Add, Multiply, Power};
 use super::data_types::list::IfAbsent;
 use super::data_types::set::Operation::{Diff, Inter, Union};
 use super::data_types::sorted_set::By::{Lex, Rank, Score};
 use super::data_types::sorted_set::Mode;
 use super::data_types::string::Sign;
 use super::data_types::{
-    array, bitmap, collection, geo, hash, hyperloglog, list, set, sorted_set, stream, string,
+    array, bitmap, bloom, collection, geo, hash, hyperloglog, json, list, set, sorted_set, stream,
+    string,
 };
 use super::keyspace::database::Scope;
 use super::keyspace::expiry::{EX, EXAT, PX, PXAT};
@@ -258,6 +261,30 @@ pub(super) static COMMANDS: &[Spec] = table! {
         => "" "Does nothing: no slot migrates.";
     69 @4 "auth" -2 "connection" [NOSCRIPT FAST NO_AUTH ALLOW_BUSY] [] local(Auth)
         => "[username] password" "Authenticates.";
+    565 @7 "bf.add" 3 "bf" [WRITE DENYOOM] [one(1, ADD)] write(bloom::add, One)
+        => "key item" "Adds an item to a Bloom filter.";
+    566 @7 "bf.card" 2 "bf" [READONLY FAST] [one(1, GET)] read(bloom::inspect::card)
+        => "key" "Counts the items of a Bloom filter.";
+    567 @7 "bf.debug" 2 "bf" [READONLY FAST] [one(1, GET)] read(bloom::inspect::debug)
+        => "key" "Describes each layer of a Bloom filter.";
+    568 @7 "bf.exists" 3 "bf" [READONLY FAST] [one(1, GET)] read(bloom::exists, One)
+        => "key item" "Tests whether a Bloom filter may have an item.";
+    569 @7 "bf.info" -2 "bf" [READONLY FAST] [one(1, GET)] read(bloom::inspect::info)
+        => "key [CAPACITY|SIZE|FILTERS|ITEMS|EXPANSION]" "Describes a Bloom filter.";
+    570 @7 "bf.insert" -4 "bf" [WRITE DENYOOM] [one(1, ADD)] write(bloom::insert)
+        => "key [CAPACITY capacity] [ERROR error] [EXPANSION expansion] [NOCREATE] [NONSCALING] \
+            ITEMS item ..."
+        "Adds items to a Bloom filter, and may create it.";
+    571 @7 "bf.loadchunk" 4 "bf" [WRITE DENYOOM] [one(1, EDIT)] write(bloom::inspect::loadchunk)
+        => "key iterator data" "Restores a reply of BF.SCANDUMP.";
+    572 @7 "bf.madd" -3 "bf" [WRITE DENYOOM] [one(1, ADD)] write(bloom::add, Many)
+        => "key item ..." "Adds items to a Bloom filter.";
+    573 @7 "bf.mexists" -3 "bf" [READONLY FAST] [one(1, GET)] read(bloom::exists, Many)
+        => "key item ..." "Tests which items a Bloom filter may have.";
+    574 @7 "bf.reserve" -4 "bf" [WRITE DENYOOM] [one(1, ADD)] write(bloom::reserve)
+        => "key error_rate capacity [EXPANSION expansion] [NONSCALING]" "Creates a Bloom filter.";
+    575 @7 "bf.scandump" 3 "bf" [READONLY FAST] [one(1, GET)] read(bloom::inspect::scandump)
+        => "key iterator" "Returns a Bloom filter in chunks.";
     70 @4 "bgrewriteaof" 1 "server" [ADMIN NOSCRIPT CATCH_UP] []
         local(Bgrewriteaof)
         => "" "Starts a snapshot on this node.";
@@ -798,6 +825,64 @@ pub(super) static COMMANDS: &[Spec] = table! {
         "Adds to a number within bounds, and sets its expiry.";
     198 @4 "info" -1 "server" [DANGEROUS CATCH_UP] [] read(server::info) local(Info)
         => "[section ...]" "Describes the node.";
+    576 @7 "json.arrappend" -3 "json" [WRITE DENYOOM] [one(1, ADD)] write(json::arrays::append)
+        => "key path value ..." "Appends to arrays of a document.";
+    577 @7 "json.arrindex" -4 "json" [READONLY] [one(1, GET)] read(json::inspect::arrindex)
+        => "key path value [start [stop]]" "Finds a value in arrays of a document.";
+    578 @7 "json.arrinsert" -5 "json" [WRITE DENYOOM] [one(1, ADD)] write(json::arrays::insert)
+        => "key path index value ..." "Inserts into arrays of a document.";
+    579 @7 "json.arrlen" -2 "json" [READONLY] [one(1, GET)] read(json::inspect::arrlen)
+        => "key [path]" "Counts the items of arrays of a document.";
+    580 @7 "json.arrpop" -2 "json" [WRITE] [one(1, POP)] write(json::arrays::pop)
+        => "key [FORMAT <STRINGS|EXPAND1|EXPAND>] [path [index]]"
+        "Removes and returns an item of arrays of a document.";
+    581 @7 "json.arrtrim" 5 "json" [WRITE] [one(1, DEL)] write(json::arrays::trim)
+        => "key path start stop" "Keeps a range of arrays of a document.";
+    582 @7 "json.clear" -2 "json" [WRITE] [one(1, EDIT)] write(json::set::clear)
+        => "key [path]" "Empties arrays and objects, and sets numbers to 0.";
+    583 @7 "json.debug" -2 "json" [] [] => "" "Describes documents." {
+        584 @7 "json.debug|help" 2 "json" [] [] local(Help) => "" "Lists the subcommands.";
+        585 @7 "json.debug|memory" -3 "json" [READONLY] [one(2, GET)] read(json::inspect::memory)
+            => "key [path]" "Shows the memory of values of a document, in bytes.";
+    };
+    586 @7 "json.del" -2 "json" [WRITE] [one(1, DEL)] write(json::set::delete)
+        => "key [path]" "Deletes values of a document.";
+    587 @7 "json.forget" -2 "json" [WRITE] [one(1, DEL)] write(json::set::delete)
+        => "key [path]" "As JSON.DEL.";
+    588 @7 "json.get" -2 "json" [READONLY] [one(1, GET)] read(json::get::get)
+        => "key [INDENT indent] [NEWLINE newline] [SPACE space] \
+            [FORMAT <STRING|EXPAND1|EXPAND>] [path ...]"
+        "Returns values of a document as JSON text.";
+    589 @7 "json.merge" -4 "json" [WRITE DENYOOM] [one(1, EDIT)] write(json::set::merge)
+        => "key path value" "Merges a value into a document, as RFC 7386 does.";
+    590 @7 "json.mget" -3 "json" [READONLY] [many(1, -2, 1, GET)] read(json::get::mget)
+        => "key ... path" "Returns values of several documents.";
+    591 @7 "json.mset" -4 "json" [WRITE DENYOOM] [many(1, -1, 3, EDIT)] write(json::set::mset)
+        => "<key path value> ..." "Sets values of several documents.";
+    592 @7 "json.numincrby" 4 "json" [WRITE] [one(1, SWAP)] write(json::scalars::calculate, Add)
+        => "key path value" "Adds to numbers of a document.";
+    593 @7 "json.nummultby" 4 "json" [WRITE] [one(1, SWAP)]
+        write(json::scalars::calculate, Multiply)
+        => "key path value" "Multiplies numbers of a document.";
+    594 @7 "json.numpowby" 4 "json" [WRITE] [one(1, SWAP)] write(json::scalars::calculate, Power)
+        => "key path value" "Raises numbers of a document to a power.";
+    595 @7 "json.objkeys" -2 "json" [READONLY] [one(1, GET)] read(json::inspect::objkeys)
+        => "key [path]" "Lists the names of objects of a document.";
+    596 @7 "json.objlen" -2 "json" [READONLY] [one(1, GET)] read(json::inspect::objlen)
+        => "key [path]" "Counts the members of objects of a document.";
+    597 @7 "json.resp" -2 "json" [READONLY] [one(1, GET)] read(json::get::resp)
+        => "key [path]" "Returns values of a document as nested arrays.";
+    598 @7 "json.set" -4 "json" [WRITE DENYOOM] [one(1, EDIT)] write(json::set::set)
+        => "key path value [NX|XX] [FPHA <BF16|FP16|FP32|FP64>]"
+        "Creates a document, or sets values in it.";
+    599 @7 "json.strappend" -3 "json" [WRITE DENYOOM] [one(1, ADD)] write(json::scalars::strappend)
+        => "key [path] value" "Appends to strings of a document.";
+    600 @7 "json.strlen" -2 "json" [READONLY] [one(1, GET)] read(json::inspect::strlen)
+        => "key [path]" "Counts the bytes of strings of a document.";
+    601 @7 "json.toggle" 3 "json" [WRITE] [one(1, SWAP)] write(json::scalars::toggle)
+        => "key path" "Negates booleans of a document.";
+    602 @7 "json.type" -2 "json" [READONLY] [one(1, GET)] read(json::inspect::type_of)
+        => "key [path]" "Names the types of values of a document.";
     25 @1 "keys" 2 "generic" [READONLY ALL_KEYS DANGEROUS KEY_PATTERN] []
         reach(Database(Merge::Join)) read(database::keys)
         cost(AllKeys) => "pattern" "Lists the keys that match.";
@@ -876,7 +961,7 @@ pub(super) static COMMANDS: &[Spec] = table! {
     230 @4 "module" -2 "server" [] [] => "" "Describes modules." {
         231 @4 "module|help" 2 "server" [] [] local(Help) => "" "Lists the subcommands.";
         232 @4 "module|list" 2 "server" [ADMIN NOSCRIPT] [] local(ModuleList)
-            => "" "Lists nothing: a node loads no modules.";
+            => "" "Lists the built-in JSON and Bloom filters.";
         480 @6 "module|load" -3 "server" [ADMIN NOSCRIPT] [] local(NoModules)
             => "path [arg ...]" "Fails: a node loads no modules.";
         481 @6 "module|loadex" -3 "server" [ADMIN NOSCRIPT] [] local(NoModules)
@@ -1415,6 +1500,7 @@ pub enum Internal {
     Remember,
     Listen,
     Origin,
+    TryMset,
 }
 
 impl Internal {
@@ -1455,4 +1541,6 @@ pub(super) static INTERNAL: &[Spec] = table! {
     562 @7 "remember" 2 "server" [] [] write(across::remember) => "" "";
     563 @7 "listen" 3 "server" [FAST] [one(1, GET)] write(across::listen) => "" "";
     564 @7 "origin" 3 "server" [READONLY FAST] [one(1, GET)] read(put_back::origin) => "" "";
+    603 @7 "trymset" -5 "server" [READONLY] [many(2, -1, 3, PEEK)] read(json::set::try_mset)
+        => "" "";
 };

@@ -1,13 +1,12 @@
 //! The replicated part of `ACL`. The connection's part is the front end's `local/acl.rs`.
 
 use super::prelude::*;
-use crate::store::users::{DEFAULT_USER, Edition};
+use crate::store::users::DEFAULT_USER;
 
 /// `ACL SETUSER username [rule ...]`. The connection has hashed the passwords.
 pub fn set(args: &[Bytes]) -> Parsed<impl Update> {
     Ok(move |db: &mut Writer| {
-        let edition = Edition::of_level(db.store.level());
-        super::acl::set_user_in(edition, &mut db.store.users, &args[2], &args[3..])?;
+        super::acl::set_user_at(db.store.level(), &mut db.store.users, &args[2], &args[3..])?;
         db.store.update_accounts();
         Ok(Frame::OK)
     })

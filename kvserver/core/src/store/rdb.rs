@@ -5,11 +5,13 @@ use alloc::borrow::ToOwned;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
-use squall_rdb::{ArrayPart, Element, Encoder, Kind, Payload, Producers};
+use squall_rdb::{ArrayPart, Element, Encoder, Kind, ModuleValue, Payload, Producers};
 
 use super::record::Value;
 use super::types::stream::{Counters, Group, Id, Message, Pending, Retention};
-use super::types::{Array, Collection, Direction, Hash, List, Set, SortedSet, Stream, Type, Typed};
+use super::types::{
+    Array, Bloom, Collection, Direction, Hash, Json, List, Set, SortedSet, Stream, Type, Typed,
+};
 use super::{Event, Record, Store, WrongType};
 
 /// The event of a key that `RESTORE` or an import has set.
@@ -282,6 +284,13 @@ impl Dumper {
             Type::Hash => self.dump_hash(&*record.collection(seed)?, now_ms),
             Type::Array => encode_array(&*record.collection(seed)?),
             Type::Stream => self.dump_stream(&*record.collection(seed)?, None),
+            Type::Json => Encoder::of_module(ModuleValue::Document(
+                record.collection::<Json>(seed)?.to_text(),
+            )),
+            Type::Bloom => {
+                let filter = record.collection::<Bloom>(seed)?;
+                Encoder::of_module(ModuleValue::Filter(filter.as_ref().into()))
+            }
         })
     }
 

@@ -254,8 +254,8 @@ impl Status for OnlyNode {
         false
     }
 
-    fn redis_version(&self) -> &'static str {
-        features::redis_version(features::LEVEL)
+    fn expected_level(&self) -> u32 {
+        features::LEVEL
     }
 
     fn has_leader(&self) -> bool {

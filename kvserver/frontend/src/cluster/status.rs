@@ -38,8 +38,13 @@ pub trait Status: Send + Sync {
     /// Whether this node is at the standby site.
     fn is_standby(&self) -> bool;
 
-    /// Returns the version of Redis whose commands the cluster accepts.
-    fn redis_version(&self) -> &'static str;
+    /// Returns the feature level whose commands the cluster accepts, or soon will.
+    fn expected_level(&self) -> u32;
+
+    /// Returns the version of Redis that has those commands.
+    fn redis_version(&self) -> &'static str {
+        squall_api::features::redis_version(self.expected_level())
+    }
 
     /// Whether any partition has a leader.
     fn has_leader(&self) -> bool;

@@ -50,7 +50,7 @@ pub fn list(args: &[Bytes]) -> Outcome {
     match &args[2..] {
         [] => Ok(names_where(|_| true)),
         [option, filter, value] if is(option, "FILTERBY") => match &*keyword(filter) {
-            "MODULE" => Ok(Frame::EMPTY),
+            "MODULE" => Ok(names_where(|spec| spec.group.module().is_some_and(|it| value == it))),
             "ACLCAT" => Ok(names_in_category(value)),
             "PATTERN" => {
                 let pattern = text(value).to_ascii_lowercase();
@@ -224,8 +224,9 @@ fn document(spec: &Spec) -> (&str, Frame) {
     let mut fields = vec![
         ("summary", spec.summary.into()),
         ("since", "7.0.0".into()),
-        ("group", spec.group.name().into()),
+        ("group", spec.group.module().map_or(spec.group.name(), |_| "module").into()),
     ];
+    fields.extend(spec.group.module().map(|module| ("module", module.into())));
     if !spec.syntax.is_empty() {
         fields.push(("arguments", syntax::describe_arguments(spec.syntax)));
     }

@@ -102,7 +102,7 @@ fn call_function(connection: &mut Connection, command: Local, args: &[Bytes]) ->
         Local::MemoryDoctor => memory::advice(connection),
         Local::MemoryStats => memory::stats(connection),
         Local::Migrate => migrate::migrate(connection, args),
-        Local::ModuleList => Ok(Frame::EMPTY),
+        Local::ModuleList => Ok(super::modules::list(connection.front)),
         Local::Monitor => monitor::monitor(connection),
         Local::Multi => multi::multi(connection),
         Local::NoModules => Err(fixed::NO_MODULES),

@@ -76,7 +76,7 @@ const SECTIONS: &[Section] = &[
     section("Replication", replication),
     section("CPU", cpu),
     section("Hotkeys", hot_keys),
-    section("Modules", |_| {}),
+    section("Modules", modules),
     Section { is_default: false, ..section("Commandstats", commands) },
     section("Errorstats", errors),
     Section { is_default: false, ..section("Latencystats", latencies) },
@@ -119,6 +119,12 @@ pub fn info(connection: &mut Connection, args: &[Bytes]) -> Outcome {
         }
     }
     Ok(Frame::text(report.text.trim_start()))
+}
+
+fn modules(report: &mut Report) {
+    for description in super::modules::descriptions(report.front) {
+        report.add(&[("module", &description)]);
+    }
 }
 
 fn server(report: &mut Report) {

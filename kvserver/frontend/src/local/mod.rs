@@ -22,6 +22,7 @@ mod info;
 mod latency;
 pub(crate) mod memory;
 mod migrate;
+mod modules;
 mod monitor;
 pub(crate) mod multi;
 pub(crate) mod pause;

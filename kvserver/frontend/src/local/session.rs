@@ -178,7 +178,7 @@ pub fn hello(connection: &mut Connection, args: &[Bytes]) -> Outcome {
         ("id", connection.client.id.into()),
         ("mode", port.mode().into()),
         ("role", role.into()),
-        ("modules", Frame::EMPTY),
+        ("modules", super::modules::list(connection.front)),
     ]))
 }
 

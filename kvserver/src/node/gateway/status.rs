@@ -97,14 +97,13 @@ impl Status for NodeStatus {
         self.table.node.sites.is_standby(self.table.node.id)
     }
 
-    fn redis_version(&self) -> &'static str {
-        let level = match self.table.node.level() {
+    fn expected_level(&self) -> u32 {
+        match self.table.node.level() {
             // The cluster is new, or this node has not replayed its log. Clients keep the version
             // for the life of their connection, so they get the one that is to be expected.
             features::LEVEL_FIRST => self.table.node.levels.lowest_known(),
             level => level,
-        };
-        features::redis_version(level)
+        }
     }
 
     fn has_leader(&self) -> bool {

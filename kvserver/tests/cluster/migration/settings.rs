@@ -111,13 +111,14 @@ fn users_move_and_the_cluster_keeps_its_password() {
     let fixture = Fixture::start(&["password=own"]);
     fixture.write("redis.conf", "aclfile /etc/redis/users\nrename-command DEL ''\n");
     let users = "user default on nopass sanitize-payload ~* &* +@all\n\n\
-                 USER shop on >it's\"S3CRET >old <old ~shop:* +@all +json.get (+@all ~log:*)\n";
+                 USER shop on >it's\"S3CRET >old <old ~shop:* +@all +ts.get +json.get (+@all ~log:*)\n";
     let utf16 =
         format!("\u{feff}{users}").encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>();
     fixture.write("users", utf16);
     let (code, text) = fixture.import("redis.conf", &[]);
     assert_eq!(code, 0, "{text}");
-    assert_has(&text, &["user shop (", "nopass is omitted", "+json.get is omitted"]);
+    assert_has(&text, &["user shop (", "nopass is omitted", "+ts.get is omitted"]);
+    assert!(!text.contains("+json.get is omitted"), "{text}");
     let mut shop = fixture.log_in(&["shop", "it's\"S3CRET"]);
     assert_eq!(shop.run("SET shop:1 a; SET log:1 b"), "OK, OK");
     for command in ["GET other", "DEL shop:1", "DEL log:1"] {

@@ -2,6 +2,8 @@
 
 use alloc::vec::Vec;
 
+use squall_api::features::{LEVEL, MODULE_TYPES};
+
 use crate::command::prelude::*;
 use crate::command::{NUMBERS, Spec};
 use crate::store::users::{
@@ -16,19 +18,23 @@ const _: () = assert!(NUMBERS <= COMMAND_NUMBERS, "a selector needs a place for 
 /// # Errors
 /// The reply of `ACL SETUSER`.
 pub fn set_user(users: &mut Users, name: &[u8], rules: &[Bytes]) -> Parsed<()> {
-    set_user_in(Edition::Redis8, users, name, rules)
+    set_user_at(LEVEL, users, name, rules)
 }
 
-/// As [`set_user`], but a rule may name only what `edition` has.
-pub(crate) fn set_user_in(
-    edition: Edition,
+/// As [`set_user`], but a rule may name only what a feature level has.
+pub(crate) fn set_user_at(
+    level: u32,
     users: &mut Users,
     name: &[u8],
     rules: &[Bytes],
 ) -> Parsed<()> {
-    let find: FindCommands = match edition {
+    let find: FindCommands = match Edition::of_level(level) {
         Edition::First => |sign, name, edition| {
             find_commands(sign, name, Edition::First)?;
+            find_commands(sign, name, edition)
+        },
+        Edition::Redis8 if level < MODULE_TYPES => |sign, name, edition| {
+            ensure!(!names_module(name), RuleError::UnknownCommand);
             find_commands(sign, name, edition)
         },
         Edition::Redis8 => find_commands,
@@ -39,6 +45,12 @@ pub(crate) fn set_user_in(
         }
         error => error!("ERR {error}"),
     })
+}
+
+/// Whether a rule names a command or the category of JSON documents or Bloom filters.
+fn names_module(name: &str) -> bool {
+    let command = name.split('|').next().and_then(|word| Spec::named(word.as_bytes()));
+    matches!(name, "@json" | "@bloom") || command.is_some_and(|spec| spec.group.module().is_some())
 }
 
 /// Decodes users from another node; `None` if they are damaged or have an invalid rule.

@@ -4,6 +4,7 @@
 //! A move or a pop only checks types and lengths, so its cost does not grow with the collections.
 //! The other commands run on copies of their values; see `transport.rs`.
 
+use alloc::collections::BTreeMap;
 use core::ops::Range;
 use core::slice;
 
@@ -47,6 +48,8 @@ pub enum Composite {
         length: &'static str,
     },
     SetAll,
+    GetDocuments,
+    SetDocuments,
     ReadStreams,
     Unmove,
     Unread,
@@ -64,6 +67,8 @@ enum Reply {
     Known(Frame),
     First,
     Streams,
+    /// Each call has an array with one item.
+    Items,
     /// The calls fetch the values on which the command then runs.
     Computed,
 }
@@ -80,6 +85,8 @@ impl Composite {
             "lmpop" | "blmpop" | "blpop" | "brpop" => Self::PopFirst { length: "llen" },
             "zmpop" | "bzmpop" | "bzpopmin" | "bzpopmax" => Self::PopFirst { length: "zcard" },
             "msetnx" | "msetex" => Self::SetAll,
+            "json.mget" => Self::GetDocuments,
+            "json.mset" => Self::SetDocuments,
             "xread" | "xreadgroup" => Self::ReadStreams,
             "unmove" => Self::Unmove,
             "unread" => Self::Unread,
@@ -109,6 +116,8 @@ impl Composite {
             Self::MoveMember => replacing.move_member(),
             Self::PopFirst { length } => replacing.pop_first(length),
             Self::SetAll => replacing.set_all(),
+            Self::GetDocuments => Ok(replacing.get_documents()),
+            Self::SetDocuments => replacing.set_documents(setup),
             Self::ReadStreams => replacing.read_streams(),
             Self::Unmove => replacing.unmove(),
             Self::Unread => Ok(replacing.unread()),
@@ -150,6 +159,10 @@ impl Replacement {
             Reply::Known(reply) => reply.clone(),
             Reply::First => replies.into_iter().next().unwrap_or(Frame::Nil),
             Reply::Streams => replies.into_iter().fold(Frame::NilArray, join_streams),
+            Reply::Items => Frame::array(replies.into_iter().map(|reply| match reply {
+                Frame::Array(mut items) => items.pop(),
+                _ => None,
+            })),
             Reply::Computed => {
                 let mut copies = Copies::new(setup);
                 copies
@@ -253,6 +266,30 @@ impl<Error: From<Frame>> Replacing<'_, '_, Error> {
         }
         let set = |pair: &[Bytes]| Call::of("msetex", &[&["1".into()], pair, &expiry[..]].concat());
         Ok(self.by(pairs.chunks(2).map(set), Reply::First))
+    }
+
+    fn get_documents(&self) -> Replacement {
+        let (name, rest) = self.call.args.split_at(1);
+        let (keys, path) = rest.split_at(rest.len() - 1);
+        self.by(keys.chunks(1).map(|key| self.with_args(&[name, key, path])), Reply::Items)
+    }
+
+    fn set_documents(&mut self, setup: &Setup) -> Result<Replacement, Error> {
+        let (name, triples) = self.call.args.split_at(1);
+        // The triples of one key depend on each other.
+        let (mut by_key, mut positions) = (Vec::<Vec<Bytes>>::new(), BTreeMap::new());
+        for triple in paced(triples.chunks(3)) {
+            let at = *positions.entry(&triple[0]).or_insert(by_key.len());
+            by_key.resize_with(positions.len(), Vec::new);
+            by_key[at].extend_from_slice(triple);
+        }
+        let limit = [Bytes::from(setup.value_bytes_max.to_string())];
+        let trial =
+            |own: &Vec<Bytes>| Call::internal(Internal::TryMset, [&limit, &own[..]].concat());
+        Ok(match self.read(by_key.iter().map(trial))?.into_iter().find(Frame::is_error) {
+            Some(refusal) => Replacement::none(refusal),
+            None => self.by(by_key.iter().map(|own| self.with_args(&[name, own])), Reply::First),
+        })
     }
 
     fn read_streams(&mut self) -> Result<Replacement, Error> {

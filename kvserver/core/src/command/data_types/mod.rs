@@ -6,10 +6,12 @@
 
 pub(super) mod array;
 pub(super) mod bitmap;
+pub(super) mod bloom;
 pub(super) mod collection;
 pub(super) mod geo;
 pub(super) mod hash;
 pub(super) mod hyperloglog;
+pub(super) mod json;
 pub(super) mod list;
 mod long_double;
 pub(super) mod set;

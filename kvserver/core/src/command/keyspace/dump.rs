@@ -1,14 +1,17 @@
 //! `DUMP`, `RESTORE`, and the `IMPORT` commands that `kvctl import` sends to the RPC port.
 
-use squall_rdb::{Element, Kind, Payload};
+use squall_api::features::MODULE_TYPES;
+use squall_rdb::{Element, Kind, ModuleValue, Payload};
 
 use super::database;
 use super::expiry::{Deadline, PX, PXAT, Unit};
 use super::key::IfPresent;
+use crate::command::data_types::bloom;
 use crate::command::data_types::collection::{REPEATED_BYTES_MAX, TOO_LARGE};
 use crate::command::prelude::*;
 use crate::store::rdb::{Load, LoadError, Loader, RESTORED};
-use crate::store::types::{Array, Collection, Hash, List, Set, SortedSet, Stream, Typed};
+use crate::store::types::json::{self, Json};
+use crate::store::types::{Array, Bloom, Collection, Hash, List, Set, SortedSet, Stream, Typed};
 
 /// Compression and the shared names of stream entries let a payload expand. The bound on that makes
 /// the work proportional to the request.
@@ -134,6 +137,9 @@ impl Destination<'_, '_> {
                 self.fill(|array: &mut Array| loader.load_array(payload, array))?;
                 return Ok(Frame::OK);
             }
+            if payload.has_module_value() && self.db.store.level() >= MODULE_TYPES {
+                return self.load_module_value(payload).map(|()| Frame::OK);
+            }
             match payload.kind().map_err(LoadError::from)? {
                 Kind::String => self.load_string(payload),
                 Kind::List => self.load_collection::<List>(payload, loader),
@@ -167,6 +173,24 @@ impl Destination<'_, '_> {
         Ok(())
     }
 
+    fn load_module_value(self, payload: Payload) -> Parsed<()> {
+        ensure!(!self.extends, WRONG_TYPE);
+        let value = match payload.read_module_value().map_err(LoadError::from)? {
+            ModuleValue::Document(text) => {
+                let root = str::from_utf8(&text).ok().and_then(|text| json::parse(text, None).ok());
+                let root = root.ok_or(LoadError::Malformed)?;
+                self.db.check_length(root.size().encoded_bytes)?;
+                Json::from(root).into()
+            }
+            ModuleValue::Filter(filter) => {
+                bloom::check_size(self.db, filter.header.bytes())?;
+                Bloom::from(&filter).into()
+            }
+        };
+        self.replace(&value);
+        Ok(())
+    }
+
     fn load_collection<T: Load>(self, payload: Payload, loader: Loader) -> Parsed<()> {
         self.fill(|collection: &mut T| loader.load(payload, collection))
     }
@@ -178,12 +202,15 @@ impl Destination<'_, '_> {
         }
         let mut value: T = self.db.read().empty();
         load(&mut value)?;
-        let value: Collection = value.into();
+        self.replace(&value.into());
+        Ok(())
+    }
+
+    fn replace(self, value: &Collection) {
         if self.has_expired() || value.removes_key() {
             self.db.delete(self.key);
         } else {
-            self.db.store.set_restored(self.key, &value, self.expiry_ms);
+            self.db.store.set_restored(self.key, value, self.expiry_ms);
         }
-        Ok(())
     }
 }

@@ -23,7 +23,7 @@ pub fn encoding_of(db: Reader, record: &Record) -> Parsed<&'static str> {
     Ok(match record.value_type() {
         Type::String if parse_integer(record.value_slice()).is_some() => "int",
         Type::String if is_embedded(record.value_slice()) => "embstr",
-        Type::String => "raw",
+        Type::String | Type::Json | Type::Bloom => "raw",
         Type::List => db.get::<List>(key)?.compact_encoding(db).unwrap_or("quicklist"),
         Type::Stream => "stream",
         Type::Array => "sliced-array",

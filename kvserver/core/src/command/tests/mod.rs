@@ -2,6 +2,7 @@
 //!
 //! Most cases are in `kvserver/transcripts/store/`, where a new one belongs.
 
+mod documents;
 mod replies;
 mod table;
 mod tier;

@@ -22,8 +22,8 @@ fn rows_are_sorted_by_name() {
 fn names_are_found_in_any_case() {
     for spec in COMMANDS {
         let is_plain =
-            spec.name.bytes().all(|byte| byte.is_ascii_lowercase() || b"_-".contains(&byte));
-        assert!(is_plain, "write '{}' in table.rs with a to z, _ and - only", spec.name);
+            spec.name.bytes().all(|byte| byte.is_ascii_lowercase() || b"_-.".contains(&byte));
+        assert!(is_plain, "write '{}' in table.rs with a to z, _, - and . only", spec.name);
         assert_eq!(Spec::named(spec.name.to_uppercase().as_bytes()).unwrap().number, spec.number);
     }
 }
@@ -38,6 +38,13 @@ fn parsers_index_only_the_arguments_that_the_arity_guarantees() {
             "'{}' panics with the fewest arguments; its arity in table.rs counts the name, too",
             spec.name
         );
+    }
+}
+
+#[test]
+fn arity_guarantees_a_key_at_a_fixed_position() {
+    for spec in Spec::all().filter(|spec| spec.key_range() == (1, 1, 1)) {
+        assert!(spec.arity.abs() > 1, "the arity of '{}' in table.rs omits its key", spec.name);
     }
 }
 

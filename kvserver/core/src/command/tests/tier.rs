@@ -115,6 +115,8 @@ fn filled() -> [Client; 2] {
             client.run(&format!("HSET hash field-{number} value"));
             client.run(&format!("XADD stream * field {number}"));
             client.run(&format!("ARSET array {number} element-{number}"));
+            client.run(&format!("JSON.MERGE document $ '{{\"member-{number}\":[{number}]}}'"));
+            client.run(&format!("BF.ADD filter element-{number}"));
         }
         client.run("XGROUP CREATE stream group 0");
         client.run("XREADGROUP GROUP group consumer COUNT 3 STREAMS stream >");
@@ -122,7 +124,8 @@ fn filled() -> [Client; 2] {
     })
 }
 
-const KEYS: [&str; 7] = ["string", "list", "set", "zset", "hash", "stream", "array"];
+const KEYS: [&str; 9] =
+    ["string", "list", "set", "zset", "hash", "stream", "array", "document", "filter"];
 
 #[test]
 fn restart_leaves_values_of_every_type_on_disk() {
@@ -165,7 +168,13 @@ fn commands_about_keys_read_no_value() {
 fn write_that_changes_nothing_needs_no_snapshot() {
     let [mut tiered, _] = filled();
     tiered.save(0);
-    for line in ["SADD set element-1", "ZREM zset absent", "LREM list 1 absent"] {
+    for line in [
+        "SADD set element-1",
+        "ZREM zset absent",
+        "LREM list 1 absent",
+        "JSON.DEL document absent",
+        "BF.ADD filter element-1",
+    ] {
         assert_eq!(tiered.show(line), "0");
     }
     assert_eq!(tiered.machine.store().tier_sizes().unsaved_bytes, 0);

@@ -14,6 +14,9 @@ pub(super) const EDGES: &str = "0 -1 -2 64 1000 0.5 1e308 -1e308 1e-320 inf -inf
     -9223372036854775808 -9223372036854775807 4611686018427387904 \
     18446744073709551615-18446744073709551615 hash*->1";
 
+const PATHS: [&str; 8] = ["$", ".", "a", "$.b", "$[0]", "$.*", "$..a", "$..[?(@>0)]"];
+const VALUES: [&str; 7] = ["1", "0.1", "true", "\"s\"", "[]", r#"{"a":[1,{}],"b":null}"#, "long"];
+
 /// Runs its arguments as a command twice, and then until it is stopped.
 const STOPPED_SCRIPT: &str =
     r#"EVAL "redis.pcall(unpack(ARGV)) redis.pcall(unpack(ARGV)) while true do end" 0"#;
@@ -53,6 +56,12 @@ fn random_argument(random: &mut Rng, spec: &Spec, word: &str, edges: &[Bytes]) -
     match word {
         _ if is_keyword => word.to_owned().into(),
         _ if is_key => random_key(random, spec),
+        "path" => random.choice(PATHS).unwrap().into(),
+        "value" if spec.group == Group::Json => match random.choice(VALUES).unwrap() {
+            "long" => format!("[\"{}\",[]]", "x".repeat(300)).into(),
+            value => value.into(),
+        },
+        "error_rate" | "error" => "0.01".into(),
         "id" if random.bool() => ">".into(),
         "group" | "groupname" | "numkeys" if random.u8(..9) > 0 => "1".into(),
         "type" | "encoding" => {

@@ -21,6 +21,10 @@ pub struct Caveats {
     pub valkey_libraries: Vec<Vec<u8>>,
     /// The streams with a string of a disputed length.
     pub disputed_streams: Vec<Vec<u8>>,
+    /// The number of JSON documents, which need a module.
+    pub documents: u64,
+    /// The number of Bloom filters, which need the module of Redis.
+    pub filters: u64,
 }
 
 impl ExportView {
@@ -42,7 +46,10 @@ impl ExportView {
                 disputed_streams.push(record.key().into());
             }
         }
-        Ok(Caveats { valkey_libraries, disputed_streams })
+        let count =
+            |wanted| self.live_records().filter(|(_, it)| it.value_type() == wanted).count();
+        let (documents, filters) = (count(Type::Json) as u64, count(Type::Bloom) as u64);
+        Ok(Caveats { valkey_libraries, disputed_streams, documents, filters })
     }
 }
 

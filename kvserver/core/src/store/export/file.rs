@@ -31,7 +31,7 @@ impl ExportView {
     ///
     /// # Errors
     /// The errors of `out`, an unreadable cold value, and [`io::ErrorKind::InvalidInput`] for an
-    /// array in Valkey's format.
+    /// array or a Bloom filter in Valkey's format.
     pub fn write_rdb(
         &self,
         content: Content,
@@ -41,6 +41,11 @@ impl ExportView {
         let records = || self.live_records().take_while(|_| content == Content::Everything);
         let needs_newer = records().any(|(_, record)| record.field_expiry_ms().is_some());
         let has_array = records().any(|(_, record)| record.value_type() == Type::Array);
+        if newer == Format::Valkey9 && records().any(|(_, it)| it.value_type() == Type::Bloom) {
+            let text = "Valkey's Bloom filters have other hashes, so the bits cannot be carried \
+                        over; `SCAN 0 TYPE MBbloom--` finds the filters";
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
+        }
         let (format, mut writer) = match (has_array, newer) {
             (true, Format::Valkey9) => {
                 let text = "Valkey has no arrays; `SCAN 0 TYPE array` finds them";

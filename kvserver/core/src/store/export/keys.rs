@@ -152,7 +152,7 @@ fn length_check(record: &Record) -> Option<(&'static str, usize)> {
         Type::Stream => "XLEN",
         Type::Array => "ARCOUNT",
         Type::Hash if record.field_expiry_ms().is_none() => "HLEN",
-        Type::Hash => return None,
+        Type::Hash | Type::Json | Type::Bloom => return None,
     };
     Some((name, record.large()?.len()))
 }

@@ -13,7 +13,7 @@ use super::streams::{StreamChange, has_valid_counters};
 use crate::host::{io, paced};
 use crate::store::Record;
 use crate::store::types::{
-    Array, Collection, Contents, Hash, List, Set, SortedSet, Stream, Type, Typed,
+    Array, Collection, Contents, Hash, Json, List, Set, SortedSet, Stream, Type, Typed,
 };
 
 /// A key that was to expire within this time may be gone from the other server already.
@@ -43,6 +43,8 @@ impl ExportView {
                 _ => out.send("RESTORE", &[b"0", &self.payload(new)?]),
             },
             Type::Array => change_array(&Array::new(seed), &*self.open(new)?, out),
+            Type::Json => out.send("JSON.SET", &[b"$", &self.open::<Json>(new)?.to_text()]),
+            Type::Bloom => out.send("RESTORE", &[b"0", &self.payload(new)?]),
         }?;
         self.set_expiry(new, out)
     }

@@ -19,7 +19,8 @@
 //! revision of its last swap, then the settings, and the scripts after their length.
 //!
 //! Format 6 adds, after the settings, the users (`users/`) after their length, and `ids.rs`.
-//! Format 7 adds `put_backs.rs` after these.
+//! Format 7 adds `put_backs.rs` after these. From feature level 7 on, the type 7 stands for the
+//! number with which the value begins.
 
 mod restore;
 mod write;

@@ -224,7 +224,10 @@ fn take_record(
 ) -> Option<Record> {
     let StoredRecord { version, expires_at_ms, key, value: encoded } = StoredRecord::take(bytes)?;
     let type_bits = if format.has_types { TYPE_BITS } else { 0 };
-    let type_number = (version % (1 << type_bits)) as u8;
+    let type_number = match (version % (1 << type_bits)) as u8 {
+        Type::SHORT_NUMBER_MAX => *encoded.first()?,
+        number => number,
+    };
     let version = version >> type_bits;
     let collection;
     let value = if type_number == Type::String as u8 {

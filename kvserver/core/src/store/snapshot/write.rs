@@ -131,7 +131,8 @@ impl<W: SnapshotOutput> RecordWriter<'_, '_, W> {
     fn write_header(&mut self, record: &Record, value_bytes: usize) -> io::Result<()> {
         let mut version = record.version();
         if self.has_types {
-            version = version << TYPE_BITS | record.value_type() as u64;
+            let number = Type::SHORT_NUMBER_MAX.min(record.value_type() as u8);
+            version = version << TYPE_BITS | u64::from(number);
         }
         self.header.clear();
         codec::put_varint(&mut self.header, version);

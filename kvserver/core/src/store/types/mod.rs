@@ -1,9 +1,11 @@
-//! The values that are not strings: one file for each type, all made of [`Tree`].
+//! The values that are not strings: one file or folder for each type. Most are made of [`Tree`].
 //!
 //! A collection has one encoding. Snapshots use it, and so does the record of a small collection.
 
 mod array;
+pub(crate) mod bloom;
 mod hash;
+pub(crate) mod json;
 mod list;
 mod set;
 mod sorted_set;
@@ -14,7 +16,9 @@ mod tree;
 use alloc::vec::Vec;
 
 pub(crate) use self::array::Array;
+pub(crate) use self::bloom::Bloom;
 pub(crate) use self::hash::Hash;
+pub(crate) use self::json::Json;
 pub(crate) use self::list::{End, List};
 pub(crate) use self::set::Set;
 pub(crate) use self::sorted_set::SortedSet;
@@ -130,9 +134,15 @@ types! {
     Hash = 4, "hash", b'h';
     Stream = 5, "stream", b't';
     Array = 6, "array", b'a';
+    Json = 7, "ReJSON-RL", b'd';
+    Bloom = 8, "MBbloom--", b'd';
 }
 
 impl Type {
+    /// The highest number that fits beside the version in a snapshot. It stands for all from there
+    /// on, so their encodings begin with their own numbers.
+    pub(super) const SHORT_NUMBER_MAX: u8 = 7;
+
     /// Whether the key of a collection outlives its last element.
     pub(super) fn may_be_empty(self) -> bool {
         self == Type::Stream

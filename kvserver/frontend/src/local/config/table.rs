@@ -121,6 +121,10 @@ pub const FIXED: &[(Option<&str>, Values)] = &[
         ],
     ),
     (
+        Some("give each filter its own with BF.RESERVE or BF.INSERT"),
+        &[("bf-error-rate", "0.01"), ("bf-expansion-factor", "2"), ("bf-initial-size", "100")],
+    ),
+    (
         Some(remedy::ADDRESSES),
         &[("bind-source-addr", ""), ("cluster-port", "0"), ("rdma-bind", ""), ("rdma-port", "0")],
     ),

@@ -104,7 +104,7 @@ impl Put {
 
 #[derive(clap::Args)]
 pub struct Get {
-    /// The key to read.
+    /// The key to read: a string, or a JSON document.
     key: String,
     /// Print the version and a space first. Every write to the key changes its version.
     #[arg(long)]
@@ -116,6 +116,29 @@ pub struct Get {
 
 impl Get {
     pub fn run(self, session: &mut Session) -> Result<ExitCode> {
+        // Most keys are strings, and a restricted user may lack `TYPE`.
+        self.print_string(session).or_else(|error| match error.downcast_ref() {
+            Some(OtherType { type_name: Collection::DOCUMENT, .. }) if !self.with_version => {
+                self.print_document(session)
+            }
+            _ => Err(error),
+        })
+    }
+
+    fn print_document(&self, session: &mut Session) -> Result<ExitCode> {
+        let key = &self.key;
+        let Reply::Bulk(text) = execute_on_key(session, command!["JSON.GET", key])? else {
+            return Ok(no_such_key(session, key));
+        };
+        if session.format == OutputFormat::Text {
+            return self.print_value(&text);
+        }
+        // Parsing the text would sort its members.
+        say!(r#"{{"key":{},"value":{}}}"#, json!(key), String::from_utf8_lossy(&text));
+        Ok(ExitCode::SUCCESS)
+    }
+
+    fn print_string(&self, session: &mut Session) -> Result<ExitCode> {
         let key = &self.key;
         if session.format == OutputFormat::Text && !self.with_version {
             // A restricted user may lack `EXGET`, and Redis does.
@@ -206,6 +229,18 @@ impl Del {
     }
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "'{key}' is a {type_name}, not a string; read it with \
+     `kvctl exec {read_command} '{key}'{read_arguments}`"
+)]
+struct OtherType {
+    key: String,
+    type_name: &'static str,
+    read_command: &'static str,
+    read_arguments: &'static str,
+}
+
 /// Executes a command whose first argument is its key. An error reply is a failure.
 fn execute_on_key(session: &mut Session, command: Command) -> Result<Reply> {
     let key = command[1].clone();
@@ -215,12 +250,8 @@ fn execute_on_key(session: &mut Session, command: Command) -> Result<Reply> {
         && let Reply::Status(type_name) = session.execute(command!["TYPE", key])?
         && let Some(collection) = Collection::named(type_name.as_bytes())
     {
-        let Collection { read_command, read_arguments, .. } = collection;
-        let key = plain(&key);
-        bail!(
-            "'{key}' is a {type_name}, not a string; read it with \
-             `kvctl exec {read_command} '{key}'{read_arguments}`"
-        );
+        let Collection { type_name, read_command, read_arguments } = collection;
+        bail!(OtherType { key: plain(&key).to_string(), type_name, read_command, read_arguments });
     }
     bail!("{}", reply_text(&reply))
 }

@@ -18,7 +18,8 @@ struct Collection {
 }
 
 impl Collection {
-    const ALL: [Self; 6] = [
+    const DOCUMENT: &str = "ReJSON-RL";
+    const ALL: [Self; 8] = [
         Self { type_name: "hash", read_command: "HGETALL", read_arguments: "" },
         Self { type_name: "list", read_command: "LRANGE", read_arguments: " 0 -1" },
         Self { type_name: "set", read_command: "SMEMBERS", read_arguments: "" },
@@ -29,6 +30,8 @@ impl Collection {
             read_command: "ARSCAN",
             read_arguments: " 0 18446744073709551614",
         },
+        Self { type_name: Self::DOCUMENT, read_command: "JSON.GET", read_arguments: "" },
+        Self { type_name: "MBbloom--", read_command: "BF.INFO", read_arguments: "" },
     ];
 
     fn named(type_name: &[u8]) -> Option<Self> {

@@ -112,7 +112,17 @@ fn caveats(exported: &Exported) -> Vec<String> {
              {names}"
         )
     });
-    of_libraries.into_iter().chain(of_streams).collect()
+    let Exported { documents, filters, .. } = *exported;
+    let of_documents = (documents > 0).then(|| {
+        format!("the file has {documents} JSON documents, which need Redis 8 or a JSON module")
+    });
+    let of_filters = (filters > 0).then(|| {
+        format!(
+            "the file has {filters} Bloom filters, which need Redis 8 or its Bloom module. That of \
+             Valkey cannot load them"
+        )
+    });
+    [of_libraries, of_streams, of_documents, of_filters].into_iter().flatten().collect()
 }
 
 /// A file that shows how much is written to it. A write fails after an interruption.

@@ -14,7 +14,7 @@ use squall_client::Reply;
 use super::fence::{Fence, UNDO};
 use super::node::{Node, View};
 use super::target::{Target, check_fit};
-use super::{OUTAGE_MAX, RETRY_PAUSE, Setback, Unfit, choice, verify};
+use super::{OUTAGE_MAX, RETRY_PAUSE, Setback, Unfit, choice, types, verify};
 use crate::cli::Cluster;
 use crate::cli::cluster::RoundRobin;
 use crate::cli::output::{Progress, mib};
@@ -172,6 +172,7 @@ impl Follower<'_> {
             }
         } else {
             self.check_may_empty(node, keys, libraries)?;
+            types::check(node, target, self.progress)?;
             Fence::check_possible(node)?;
             self.warn_about_memory(&info, &cluster_info);
             self.warn_about_what_stays(node)?;
@@ -213,6 +214,7 @@ impl Follower<'_> {
         check_fit(&info, &cluster_info)?;
         let keys: u64 = info.keys_by_database().map(|(_, keys)| keys).sum();
         self.check_may_empty(node, keys, libraries)?;
+        types::check(node, target, self.progress)?;
         self.warn_about_memory(&info, &cluster_info);
         self.warn_about_what_stays(node)?;
         self.progress.report(

@@ -13,6 +13,7 @@ mod file;
 mod follow;
 mod node;
 mod target;
+mod types;
 mod verify;
 
 use std::io;
@@ -56,9 +57,10 @@ struct Unfit(String);
 const HELP: &str = "\
 FILE is a point-in-time copy of the keys and functions, with every write that was acknowledged
 before the command. It replaces an older file only when it is complete and on disk. Redis from 7.0
-on and Valkey load it; if hash fields expire, it needs Redis 7.4 or, with --valkey, Valkey 9. kvctl
-needs memory for the keys, and disk space for a temporary backup next to the file. With --url, the
-server produces the file instead, and kvctl downloads it with SYNC.
+on and Valkey load it; if hash fields expire, it needs Redis 7.4 or, with --valkey, Valkey 9. JSON
+documents and Bloom filters need their modules. kvctl needs memory for the keys, and disk space for
+a temporary backup next to the file. With --url, the server produces the file instead, and kvctl
+downloads it with SYNC.
 
 With --to, kvctl copies all data to a running server, and then replicates each change. To switch
 over, type `switch` and Enter, or send SIGUSR1. kvctl compares both sides, makes the cluster refuse
@@ -73,10 +75,10 @@ Examples:
   kvctl export --to redis.example:6379 --user mover --password-file secret.txt
   kvctl export --to rediss://redis.example:6380 --switch-over && ./repoint-applications
 
-Exit codes: 0 done; 1 nothing was written, because the target has keys, is too old, or is a replica,
-a shard or this cluster, or because the cluster has switched over; 2 failed or interrupted. A data
-type that the target does not support is detected only during the copy, after --flush has emptied
-the target, and gives exit code 2.";
+Exit codes: 0 done; 1 nothing was written, because the target has keys, is too old, lacks a data
+type, or is a replica, a shard or this cluster, or because the cluster has switched over; 2 failed
+or interrupted. That the target cannot expire hash fields is detected only during the copy, after
+--flush has emptied the target, and gives exit code 2.";
 
 #[derive(clap::Args)]
 #[command(after_help = HELP, group = clap::ArgGroup::new("destination").required(true))]
@@ -84,7 +86,7 @@ pub struct Export {
     /// The RDB file to write.
     #[arg(value_name = "FILE", group = "destination")]
     output: Option<PathBuf>,
-    /// Write the expiry times of hash fields in Valkey's format instead of Redis's.
+    /// Write the expiry times of hash fields in Valkey's format, and fail if Valkey lacks a type.
     #[arg(long, conflicts_with = "to")]
     valkey: bool,
     /// Replace an existing FILE even if a partition has no quorum, so that its keys may be missing.

@@ -41,6 +41,8 @@ fn refusal(command: &Command, text: &str) -> anyhow::Error {
         (_, "NOPERM") => "; the user needs ~* +@all",
         (b"HPEXPIREAT", _) if is_unknown => "; hash fields that expire need Redis 7.4 or Valkey 9",
         ([b'A', b'R', ..], _) if is_unknown => "; arrays need Redis 8.8",
+        (b"JSON.SET", _) if is_unknown => "; JSON documents need Redis 8, or a JSON module",
+        (b"RESTORE", "ERR") => "; Bloom filters need Redis 8, or its Bloom module",
         (b"SELECT", _) => "; raise its setting `databases`, or MOVE the keys",
         _ => "",
     };

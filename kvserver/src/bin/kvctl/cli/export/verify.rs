@@ -13,7 +13,7 @@ use squall_rdb::Payload;
 use super::node::Node;
 use super::target::Target;
 use crate::cli::Command;
-use crate::cli::fingerprint::Fingerprint;
+use crate::cli::fingerprint::{Fingerprint, are_equal_documents};
 use crate::cli::output::Progress;
 use crate::cli::replies::{integer, text};
 use crate::cli::words::{MALFORMED, excerpt, number};
@@ -78,7 +78,11 @@ impl Expected {
                 let found = if let Reply::Bulk(payload) = value { Some(payload) } else { None };
                 let expected = fingerprint(payload.as_ref())?;
                 let problem = if found.is_some() { "has another value" } else { "lacks it" };
-                ensure!(fingerprint(found)? == expected, "the target {problem}; {ADVICE}");
+                let open = |dump| Payload::new(dump, u64::MAX).ok();
+                let both = || Some((open(found?)?, open(payload.as_ref()?)?));
+                let is_equal = fingerprint(found)? == expected
+                    || both().is_some_and(|(found, own)| are_equal_documents(&found, &own));
+                ensure!(is_equal, "the target {problem}; {ADVICE}");
                 if expected == Fingerprint::default() {
                     return Ok(());
                 }

@@ -1,6 +1,6 @@
 //! Turns RDB data into commands. A large value becomes several, so that log entries stay small.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
@@ -9,15 +9,15 @@ use serde_json::json;
 use squall_client::features;
 use squall_client::limits::Limits;
 use squall_rdb::{
-    ArrayPart, Cause, Element, Encoder, Item, Kind, Payload, Producers, Reader, Record,
+    ArrayPart, Cause, Element, Encoder, Item, Kind, ModuleValue, Payload, Producers, Reader, Record,
 };
 
 use super::expiry::{hold, unix_ms};
 use super::input::{Content, Input};
-use super::producers;
 use super::target::{Target, check_database};
 use super::words::excerpt;
 use super::{Command, DEFAULT_DATABASE, Progress};
+use super::{modules, producers};
 
 /// A command carries about this much of a collection.
 const COLLECTION_PIECE_BYTES: usize = 256 << 10;
@@ -69,6 +69,11 @@ impl LoadOptions {
     pub fn has_later_commands(&self) -> bool {
         self.feature_level >= features::SAFEGUARDS
     }
+
+    /// Whether the cluster has JSON documents and Bloom filters.
+    pub fn has_module_types(&self) -> bool {
+        self.feature_level >= features::MODULE_TYPES
+    }
 }
 
 pub struct Loader<'a> {
@@ -76,11 +81,18 @@ pub struct Loader<'a> {
     pub progress: &'a Progress,
     /// The commands of modules that have had their warning.
     omitted_commands: RefCell<BTreeSet<String>>,
+    /// Whether the source has shown a filter of Valkey. Its `BF.*` commands then concern those.
+    pub has_valkey_filters: Cell<bool>,
 }
 
 impl<'a> Loader<'a> {
     pub fn new(options: LoadOptions, progress: &'a Progress) -> Self {
-        Self { options, progress, omitted_commands: RefCell::default() }
+        Self {
+            options,
+            progress,
+            omitted_commands: RefCell::default(),
+            has_valkey_filters: Cell::new(false),
+        }
     }
 
     /// Writes RDB data to the cluster.
@@ -111,8 +123,9 @@ impl<'a> Loader<'a> {
     }
 
     /// Accepts the omission of a module's command if the user has allowed it, and warns once.
-    pub fn omit_module_command(&self, name: &str) -> Result<()> {
-        ensure!(self.options.skips_modules, "it belongs to a module; --skip-modules omits it");
+    pub fn omit_module_command(&self, name: &str, reason: Option<&str>) -> Result<()> {
+        let reason = reason.unwrap_or("it belongs to a module");
+        ensure!(self.options.skips_modules, "{reason}; --skip-modules omits it");
         if self.omitted_commands.borrow_mut().insert(name.to_owned()) {
             let name = name.escape_default();
             self.progress.warn(format_args!("omitting each {name} that belongs to a module"));
@@ -124,6 +137,9 @@ impl<'a> Loader<'a> {
     pub fn load(&self, content: &mut Content, phase: &str, emit: Emit) -> Result<Totals> {
         let mut reader =
             Reader::new(&mut content.reader)?.skip_module_keys(self.options.skips_modules);
+        if self.options.has_module_types() {
+            reader = reader.with_module_values();
+        }
         let of_total =
             content.size_bytes.map(|bytes| format!(" of {}", bytes >> 20)).unwrap_or_default();
         let now_ms = unix_ms();
@@ -155,6 +171,22 @@ impl<'a> Loader<'a> {
                     load_key(key.database, &key.name, key.expiry_ms, None)?;
                     continue;
                 }
+                Record::Module(key) if has_expired(key.expiry_ms) => {
+                    totals.expired += 1;
+                    continue;
+                }
+                Record::Module(key) => {
+                    let value = reader.take_module_value().context("a key lacks its value")?;
+                    let key = Destination {
+                        database: key.database,
+                        name: &key.name,
+                        expiry_ms: key.expiry_ms,
+                    };
+                    self.load_module_value(&key, value, emit)
+                        .with_context(|| format!("at key {}", excerpt(key.name)))?;
+                    totals.keys += 1;
+                    continue;
+                }
                 _ => bail!("the data has a record that kvctl cannot import"),
             };
             match item {
@@ -171,6 +203,7 @@ impl<'a> Loader<'a> {
                     totals.scripts += 1;
                 }
                 Item::Skipped { module, key } => {
+                    self.has_valkey_filters.update(|has| has || module == modules::VALKEY_FILTER);
                     *totals.skipped.entry(module).or_default() += u64::from(key.is_some());
                 }
                 Item::Aux { name, value } => totals.is_base |= name == b"aof-base" && value == b"1",
@@ -182,8 +215,13 @@ impl<'a> Loader<'a> {
 
     fn with_advice(&self, error: squall_rdb::Error) -> anyhow::Error {
         match error.cause {
-            Cause::Module { .. } if !self.options.skips_modules => {
-                anyhow!("{error}, or add --skip-modules")
+            Cause::Module { ref key, ref module } if !self.options.skips_modules => {
+                match modules::obstacle(module, self.options) {
+                    Some(reason) => {
+                        anyhow!("at key {}: {reason}; --skip-modules omits it", excerpt(key))
+                    }
+                    None => anyhow!("{error}, or add --skip-modules"),
+                }
             }
             _ => error.into(),
         }
@@ -196,6 +234,9 @@ impl<'a> Loader<'a> {
 
     /// Emits the commands that replace a key by the value of a payload.
     pub fn load_payload(&self, key: &Destination, payload: &Payload, emit: Emit) -> Result<()> {
+        if payload.has_module_value() {
+            return self.load_module_value(key, payload.read_module_value()?, emit);
+        }
         let kind = if payload.is_array() { None } else { Some(payload.kind()?) };
         let mut producers = None;
         let read = |writer: &mut KeyWriter| match kind {
@@ -206,6 +247,30 @@ impl<'a> Loader<'a> {
         };
         self.load_key(key, kind, read, emit)?;
         self.load_producers(key, producers, emit)
+    }
+
+    /// Returns the module of a payload that the cluster cannot take.
+    pub fn foreign_module(&self, payload: &Payload) -> Option<String> {
+        payload
+            .module()
+            .filter(|_| !(payload.has_module_value() && self.options.has_module_types()))
+    }
+
+    fn load_module_value(&self, key: &Destination, value: ModuleValue, emit: Emit) -> Result<()> {
+        check_database(key.database)?;
+        let limits = self.options.limits;
+        check_size(key.name, limits.key_bytes_max, "key_bytes_max")?;
+        let piece_bytes = COLLECTION_PIECE_BYTES.min(limits.value_bytes_max as usize);
+        let expire = |at_ms: u64| command!["PEXPIREAT", key.name, at_ms.to_string()];
+        let expiry = self.expiry(key.expiry_ms).map(expire);
+        for command in modules::commands(key.name, value, piece_bytes).into_iter().chain(expiry) {
+            self.progress.check_interrupted()?;
+            let longest = command[2..].iter().max_by_key(|word| word.len());
+            longest
+                .map_or(Ok(()), |it| check_size(it, limits.value_bytes_max, "value_bytes_max"))?;
+            emit(key.database, command)?;
+        }
+        Ok(())
     }
 
     fn load_producers(

@@ -20,6 +20,7 @@ mod load;
 mod manifest;
 mod memory;
 mod metrics;
+mod modules;
 mod partitions;
 mod producers;
 mod rehearsal;
@@ -116,7 +117,7 @@ pub struct Import {
     /// Verify the file or reach the source, and show what would change, but change nothing.
     #[arg(long, conflicts_with = "release_expiries")]
     dry_run: bool,
-    /// Omit the keys of modules, such as RedisJSON, instead of failing.
+    /// Omit the keys of modules, instead of failing. JSON and Redis's Bloom filters are imported.
     #[arg(long)]
     skip_modules: bool,
     /// Import nothing; only re-enable key expiry after an import with --from was killed.

@@ -74,7 +74,8 @@ impl<'a> Rehearsal<'a> {
         let mut dropped_bytes = 0;
         let loaded = load(&mut |database, command| {
             // Only before a command that can create its key: an expiry needs memory too.
-            if store.bytes() > KEPT_BYTES_MAX && command[0] != "PEXPIREAT" {
+            let needs_key = command[0] == "PEXPIREAT" || command[0] == "BF.LOADCHUNK";
+            if store.bytes() > KEPT_BYTES_MAX && !needs_key {
                 dropped_bytes += store.bytes();
                 execute(store, DEFAULT_DATABASE, command!["FLUSHALL"])?;
             }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use serde_json::json;
-use squall_rdb::{Cause, Payload};
+use squall_rdb::Payload;
 
 use super::expiry::unix_ms;
 use super::follow::{OUTAGE_MAX, RETRY_PAUSE};
@@ -95,9 +95,10 @@ impl Inventory {
             return Ok(());
         }
         let payload = Payload::new(&dump.payload, u64::MAX)?;
-        if let Err(squall_rdb::Error { cause: Cause::Module { module, .. }, .. }) = payload.kind() {
-            let skips = loader.options.skips_modules;
-            ensure!(skips, "it belongs to the module {module}; --skip-modules omits it");
+        if let Some(module) = loader.foreign_module(&payload) {
+            let other = format!("it belongs to the module {module}");
+            let reason = super::modules::obstacle(&module, loader.options).unwrap_or(&other);
+            ensure!(loader.options.skips_modules, "{reason}; --skip-modules omits it");
             *pass.totals.skipped.entry(module).or_default() += 1;
             return Ok(());
         }

@@ -210,6 +210,21 @@ async function stringPanel({ database, key, length, change }) {
   return [await viewer(sourceOf(start)), editing];
 }
 
+/** @param {OpenKey} open */
+async function documentPanel({ database, key, change }) {
+  /** @type {Source["read"]} */
+  const read = (offset, bytes) => commandsOn(database, key, bytes, offset)("JSON.GET", ...INDENTED);
+  const start = await read(0, EDIT_BYTES_MAX + 1);
+  if (start.length > EDIT_BYTES_MAX) return [await viewer({ read })];
+  const { columns, edit } = types(commandsOn(database, key))[DOCUMENT];
+  const editing = change(
+    t("Edit"),
+    () => askFor(t("Edit"), columns, [start]),
+    ([text]) => edit?.([start], text),
+  );
+  return [await viewer(sourceOf(start)), editing];
+}
+
 /** @type {(facts: Facts, length?: number) => HTMLElement} */
 function keySummary({ type, ttl_ms, bytes }, length) {
   const items = [
@@ -245,7 +260,7 @@ async function showKey(panel, database, key, on, position = { starts: [], at: 0,
   on.read(key, facts);
   if (name === "none") return title.after(t("The key does not exist."));
   const type = types(run)[name];
-  const length = type && (await run(type.length).then(Number, () => undefined));
+  const length = type?.length ? await run(type.length).then(Number, () => undefined) : undefined;
   const reload = () => showKey(panel, database, key, on, position);
   /** @type {OpenKey["change"]} */
   const change = (label, prompt, apply, attributes) =>
@@ -261,10 +276,9 @@ async function showKey(panel, database, key, on, position = { starts: [], at: 0,
       attributes,
     );
   const open = { database, key, name, length, position, change };
+  const makePanel = { string: stringPanel, [DOCUMENT]: documentPanel }[name] ?? collectionPanel;
   const content = type
-    ? await (name === "string" ? stringPanel : collectionPanel)(open).catch((error) =>
-        h("p", { class: "critical" }, error.message),
-      )
+    ? await makePanel(open).catch((error) => h("p", { class: "critical" }, error.message))
     : h("p", {}, t("The console cannot show this type. Use the command line."));
   // The user has chosen another key meanwhile.
   if (!title.isConnected) return;

@@ -2,10 +2,13 @@
 
 const PAGE = 100;
 const ARRAY_INDEX_MAX = 2n ** 64n - 2n;
+/** The type of a JSON document, and the options with which `JSON.GET` makes it easy to edit. */
+const DOCUMENT = "ReJSON-RL";
+const INDENTED = ["INDENT", "  ", "NEWLINE", "\n", "SPACE", " "];
 
 /** Runs a command on one key. @typedef {(name: string, ...rest: unknown[]) => Promise<any>} Run */
 /** @typedef {object} Type
- * @property {string} length The command that counts its elements.
+ * @property {string} [length] The command that counts its elements.
  * @property {string[]} columns
  * @property {string[]} [inputs] What `add` takes, if not the columns.
  * @property {number} [nameColumn] What `remove` needs, if not the first.
@@ -144,6 +147,24 @@ function types(run) {
       add: (pair) => run("ARSET", ...pair),
       edit: ([index], value) => run("ARSET", index, value),
       remove: ([index]) => run("ARDEL", index),
+    },
+    [DOCUMENT]: {
+      columns: ["JSON"],
+      add: ([text]) => run("JSON.SET", "$", text, "NX"),
+      async edit([old], text) {
+        if ((await run("JSON.GET", ...INDENTED)) !== old) throw changedError();
+        return run("JSON.SET", "$", text, "XX");
+      },
+    },
+    "MBbloom--": {
+      length: "BF.CARD",
+      columns: [t("Field"), t("Value")],
+      inputs: [t("Value")],
+      async read() {
+        const facts = [...(await run("BF.INFO"))];
+        return [pairs(facts.map((fact) => String(fact ?? "-"))), false];
+      },
+      add: ([item]) => run("BF.ADD", item),
     },
   };
 }

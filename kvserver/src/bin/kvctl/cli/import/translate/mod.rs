@@ -12,6 +12,7 @@ use bytes::Bytes;
 use squall_rdb::Payload;
 
 use super::load::{Destination, Loader};
+use super::modules;
 use super::producers::record_message;
 use super::words::{MALFORMED, describe, keyword};
 use super::{Command, DEFAULT_DATABASE};
@@ -49,13 +50,12 @@ fn equivalent(loader: &Loader, command: &[Bytes]) -> Result<Vec<Command>> {
 
         // Modules.
         _ if name.contains('.') || VECTOR_SET_WRITES.contains(&name) => {
-            loader.omit_module_command(name)?;
-            Vec::new()
+            Vec::from_iter(modules::translate(loader, name, command)?)
         }
         ("RESTORE" | "RESTORE-ASKING", [key, _ttl, payload, ..])
-            if payload.starts_with(&[MODULE_VALUE]) =>
+            if payload.starts_with(&[MODULE_VALUE]) && !has_known_type(loader, payload) =>
         {
-            loader.omit_module_command("RESTORE of a key")?;
+            loader.omit_module_command("RESTORE of a key", None)?;
             vec![command!["DEL", key]]
         }
         ("RENAME" | "RENAMENX" | "COPY", [from, to, options @ ..])
@@ -126,6 +126,10 @@ fn equivalent(loader: &Loader, command: &[Bytes]) -> Result<Vec<Command>> {
 
         _ => vec![command.to_vec()],
     })
+}
+
+fn has_known_type(loader: &Loader, payload: &[u8]) -> bool {
+    Payload::new(payload, u64::MAX).is_ok_and(|payload| loader.foreign_module(&payload).is_none())
 }
 
 fn expire(key: &Bytes, unit: TimeUnit, time: &[u8]) -> Result<Vec<Command>> {
@@ -211,7 +215,7 @@ mod tests {
     use crate::cli::import::expiry::hold;
     use crate::cli::import::load::LoadOptions;
     use crate::cli::output::{OutputFormat, Progress};
-    use squall_client::features::{SAFEGUARDS, USERS};
+    use squall_client::features::{MODULE_TYPES, SAFEGUARDS, USERS};
 
     /// `T` is a time in the input, and that time held back in the output.
     fn translated(line: &str, feature_level: u32) -> Result<String> {
@@ -250,6 +254,20 @@ mod tests {
         }
         for unknown in ["SET k v PX", "SET k v NEW", "MSETEX 9 a 1", "XTRIM s MAXLEN 1 ACKED"] {
             assert!(translated(unknown, USERS).is_err(), "{unknown}");
+        }
+    }
+
+    #[test]
+    fn commands_of_documents_and_of_the_filters_of_redis_pass() {
+        for (sent, applied) in [
+            ("JSON.SET k $ 1", "JSON.SET k $ 1"),
+            ("json.arrpop k FORMAT EXPAND $.a 0", "JSON.ARRPOP k $.a 0"),
+            ("BF.ADD k a", "BF.MADD k a"),
+            ("BF.INSERT k ITEMS SEED", "BF.INSERT k ITEMS SEED"),
+            ("BF.INSERT k CAPACITY 9 SEED s ITEMS a", ""),
+            ("CF.ADD k a", ""),
+        ] {
+            assert_eq!(translated(sent, MODULE_TYPES).unwrap(), applied);
         }
     }
 
