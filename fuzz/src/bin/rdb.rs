@@ -1,4 +1,5 @@
-//! The input is an RDB file, or a payload of `DUMP` without its version and checksum.
+//! The input is an RDB file, a payload of `DUMP` without its version and checksum, or the first
+//! chunk of `BF.SCANDUMP`.
 
 #![no_main]
 
@@ -9,7 +10,7 @@ use squall_kvserver::resp::Reply;
 use squall_rdb::{Encoder, Error, Item, Reader, Record};
 
 /// Commands that visit all of a value, or change it.
-const USES: [&str; 12] = [
+const USES: [&str; 15] = [
     "LRANGE key 0 -1",
     "SPOP key 2",
     "ZPOPMIN key 2",
@@ -21,16 +22,20 @@ const USES: [&str; 12] = [
     "XREADGROUP GROUP group consumer STREAMS key >",
     "XAUTOCLAIM key group consumer 0 0",
     "XTRIM key MAXLEN 1",
+    "JSON.DEL key $..a",
+    "BF.MADD key a b c",
+    "BF.DEBUG key",
     "MEMORY USAGE key",
 ];
 
 /// Passes each value on, as an import does.
 fn import(store: &mut Store, file: &[u8]) -> Result<(), Error> {
-    let mut reader = Reader::new(file)?.skip_module_keys(true);
+    let mut reader = Reader::new(file)?.skip_module_keys(true).with_module_values();
     while let Some(record) = reader.next_record()? {
         let mut encoder = match record {
             Record::Item(Item::Key(key)) => Encoder::new(key.kind),
             Record::Array(_) => Encoder::new_array(),
+            Record::Module(_) => Encoder::of_module(reader.take_module_value().unwrap()),
             _ => continue,
         };
         reader.read_array(|part| Ok::<_, Error>(encoder.push_part(part)))?;
@@ -38,6 +43,14 @@ fn import(store: &mut Store, file: &[u8]) -> Result<(), Error> {
         restore(store, &encoder.take_payload());
     }
     Ok(())
+}
+
+fn use_key(store: &mut Store) {
+    for line in USES {
+        // A panic of a command becomes this reply.
+        let reply = store.run(line, []);
+        assert!(!matches!(&reply, Reply::Error(text) if text.contains("internal error")), "{line}");
+    }
 }
 
 fn restore(store: &mut Store, payload: &[u8]) {
@@ -48,7 +61,7 @@ fn restore(store: &mut Store, payload: &[u8]) {
     if let Reply::Bulk(dump) = store.run("DUMP key", []) {
         assert_eq!(store.run("RESTORE copy 0", [&dump[..]]), Reply::OK);
     }
-    USES.iter().for_each(|line| drop(store.run(line, [])));
+    use_key(store);
     // A snapshot takes longer than all the rest, so the payload's checksum selects a sample.
     if payload.last().is_some_and(|byte| byte % 32 == 0) {
         store.check_snapshot();
@@ -66,5 +79,9 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
         let payload = payload(input);
         store.run("FUNCTION RESTORE", [&payload[..], b"FLUSH"]);
         restore(store, &payload);
+        store.run("DEL key", []);
+        if store.run("BF.LOADCHUNK key 1", [input]) == Reply::OK {
+            use_key(store);
+        }
     });
 });

@@ -1,4 +1,4 @@
-//! Clients of collections, scripts, queues, pub/sub, caches, ids and users. Started by the run.
+//! Clients of collections, scripts, queues, pub/sub, caches, documents, ids and users.
 //!
 //! A seed has one workload, which keeps it cheap, and its plan may add `lists`. No check assumes
 //! that a request with an unknown outcome is over: it may run at any later time, so the final state
@@ -6,6 +6,7 @@
 
 mod caches;
 mod client;
+mod documents;
 mod drills;
 mod floor;
 mod ids;
@@ -117,7 +118,9 @@ impl Running {
             Kind::Locks => Arc::new(locks::Locks::default()),
             Kind::Streams => Arc::new(streams::Streams::default()),
             Kind::Messages => Arc::new(messages::Messages::default()),
-            Kind::Caches => Arc::new(caches::Caches::default()),
+            Kind::Caches => {
+                Arc::new(Both(caches::Caches::default(), documents::Documents::default()))
+            }
             Kind::IdsAndUsers => Arc::new(Both(ids::Ids::default(), users::Users)),
         };
         let sleepers = (kind == Kind::Queues).then(|| sleepers::Sleepers::start(cluster));
