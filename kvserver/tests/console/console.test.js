@@ -235,20 +235,16 @@ await scenario("collections of every type are created, changed and paged", {}, a
 await scenario("a document is edited, and a filter takes an item", {}, async () => {
   redis("-n", 9, "JSON.SET", "document", "$", '{"z":1.0,"a":["中"]}');
   redis("-n", 9, "BF.ADD", "filter", "first");
-  await open("keys");
-  await page.getByLabel("Database").selectOption("9");
-  await press("document");
+  await visit(9, "document");
   await press("Edit");
-  const text = page.getByRole("dialog").getByLabel("JSON");
-  await text.fill((await text.inputValue()).replace("1.0", "2.0"));
-  await press("OK");
-  await page.locator(".key-panel", { hasText: "2.0" }).waitFor();
+  const text = await page.locator("dialog[open] textarea").inputValue();
+  await change(null, text.replace("1.0", "2.0"));
   assert.equal(redis("-n", 9, "JSON.GET", "document"), '{"z":2.0,"a":["中"]}');
-  await press("filter");
-  await press("Add");
-  await page.getByRole("dialog").getByLabel("Value").fill("second");
-  await press("OK");
+  await visit(9, "filter");
+  await change("Add", "second");
   await row("Number of items inserted 2");
+  await assertAccessible();
+  redis("-n", 9, "FLUSHDB");
 });
 
 await scenario("text with Windows line ends is readable, and keeps them", {}, async () => {
