@@ -82,6 +82,9 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
         store.run("DEL key", []);
         if store.run("BF.LOADCHUNK key 1", [input]) == Reply::OK {
             use_key(store);
+            if let Reply::Bulk(dump) = store.run("DUMP key", []) {
+                assert_eq!(store.run("RESTORE key 0", [&dump[..], b"REPLACE"]), Reply::OK);
+            }
         }
     });
 });

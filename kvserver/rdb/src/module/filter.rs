@@ -6,8 +6,7 @@ use super::{put_tagged_double, put_tagged_string, put_tagged_unsigned};
 use crate::Error;
 use crate::input::Input;
 
-/// Each layer halves the error rate, so no `f64` allows more layers or hashes than these.
-const LAYERS_MAX: usize = 1100;
+/// No error rate that an `f64` can hold needs more.
 const HASHES_MAX: u32 = 1100;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -50,6 +49,8 @@ impl FilterHeader {
     pub const WIDE_HASH: u32 = 4;
     pub const FIXED_CAPACITY: u32 = 8;
     const ALL_OPTIONS: u32 = 15;
+    /// Each layer halves the error rate, so only a header that a client has made up comes near it.
+    pub const LAYERS_MAX: usize = 1100;
 
     /// Counts the items that were added.
     pub fn items(&self) -> u64 {
@@ -63,7 +64,7 @@ impl FilterHeader {
 
     fn is_valid(&self, items: u64) -> bool {
         self.options & !Self::ALL_OPTIONS == 0
-            && (1..=LAYERS_MAX).contains(&self.layers.len())
+            && (1..=Self::LAYERS_MAX).contains(&self.layers.len())
             && self.layers.iter().all(LayerHeader::is_valid)
             && self.items() == items
     }
@@ -156,7 +157,7 @@ impl<R: Read> Input<R> {
     pub(super) fn filter(&mut self, version: u64) -> Result<Filter, Error> {
         const WHAT: &str = "Bloom filter";
         let (items, count): (u64, usize) = (self.tagged_unsigned()?, self.tagged_unsigned()?);
-        self.ensure(count <= LAYERS_MAX, WHAT)?;
+        self.ensure(count <= FilterHeader::LAYERS_MAX, WHAT)?;
         let options = if version >= 2 { self.tagged_unsigned()? } else { 0 };
         let expansion = if version >= 4 { self.tagged_unsigned()? } else { 2 };
         let header = FilterHeader { options, expansion, layers: Vec::new() };

@@ -91,6 +91,37 @@ fn paths_of_more_than_linear_work_are_refused() {
 }
 
 #[test]
+fn short_command_cannot_multiply_its_work_or_its_value() {
+    let items = |item: &str, count| format!("[{}]", vec![item; count].join(","));
+    let client = &mut with_document(&items("[]", 1000));
+    let large = items("null", 20_000);
+    for line in [
+        format!("JSON.SET k $[*] {large}"),
+        format!("JSON.MERGE k $[*] {large}"),
+        format!("JSON.ARRAPPEND k $[*] {large}"),
+        format!("JSON.MSET{}", " k $[*] []".repeat(1000)),
+        format!("JSON.MGET{} $..x", " k".repeat(1000)),
+    ] {
+        assert_refused(client, &line, "too much work");
+    }
+    let client = &mut with_document(&format!(r#"{{"{}":{large}}}"#, "n".repeat(1 << 20)));
+    assert_refused(client, "JSON.TOGGLE k $.*[*]", "too much work");
+    let groups = format!("(?:{}){{0,99}}", "((((((((((.))))))))))".repeat(90));
+    let client = &mut with_document(r#"["a"]"#);
+    assert_refused(client, &format!(r#"JSON.DEL k '$[?(@=~"{groups}")]'"#), "too complex");
+}
+
+/// Stored entries replay with these counts. If the update of a crate changes one, keep its earlier
+/// version, or add a feature level. The transcripts keep the errors of the parser.
+#[test]
+fn work_of_a_regular_expression_never_changes() {
+    let client = &mut with_document(r#"["Éa 1"]"#);
+    let work = [r"\\w+", r"(?i)\\p{L}{2}", r"a|b|cd", r"\\d\\s"]
+        .map(|pattern| work_of(client, &format!(r#"JSON.GET k '$[?(@=~"{pattern}")]'"#)));
+    assert_eq!(work, [7599, 20856, 1448, 1934]);
+}
+
+#[test]
 fn work_on_one_member_does_not_grow_with_the_document() {
     let [small, large] = [100, 20_000].map(|members| {
         let members = Vec::from_iter((0..members).map(|number| format!(r#""m{number}":[0]"#)));

@@ -144,11 +144,12 @@ fn add_items(
     items: &[Bytes],
     count: Items,
 ) -> Outcome {
-    let new = match db.read().record(key) {
-        Some(_) => None,
-        None => Some(create(db, design.ok_or(NOT_FOUND)?)?),
-    };
+    let stored = db.read().find::<Bloom>(key)?;
+    let new = if stored.is_none() { Some(create(db, design.ok_or(NOT_FOUND)?)?) } else { None };
+    let growth_bytes = stored.as_deref().or(new.as_ref()).map(|it| it.growth_bytes(items.len()));
     let bytes_max = db.value_bytes_max;
+    // A larger layer is refused when an item needs it.
+    db.check_reserve(growth_bytes.filter(|bytes| *bytes <= bytes_max).unwrap_or(0) as usize)?;
     let (reply, probes) = db.edit(key, "bloom.add", |filter: &mut Bloom| {
         if let Some(new) = new {
             filter.replace(new);

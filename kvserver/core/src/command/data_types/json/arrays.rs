@@ -1,6 +1,6 @@
 //! The commands that change arrays.
 
-use super::draft::{Change, check_depth};
+use super::draft::{Change, check_depth, copy};
 use super::path::PathText;
 use super::reply::{self, Format};
 use super::{nearest_index, parse_index, parse_value, update};
@@ -55,7 +55,7 @@ impl NewItems {
         check_depth(levels + 1, self.depth)?;
         for (offset, value) in self.values.iter().enumerate() {
             work.spend(ITEM_STEPS)?;
-            array.insert(index + offset, value.clone());
+            array.insert(index + offset, copy(value, work)?);
         }
         Ok(Some(array.len()))
     }

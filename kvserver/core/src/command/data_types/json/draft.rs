@@ -12,6 +12,7 @@ use crate::store::types::json::{DEPTH_MAX, Json, Node, Step, Value, Work};
 
 /// The steps for each level above a value that changes.
 const LEVEL_STEPS: usize = 8;
+const COPIED_BYTES_PER_STEP: usize = 4;
 
 pub(super) struct Draft {
     root: Value,
@@ -40,7 +41,6 @@ impl Draft {
         change: impl FnOnce(&mut Value, &mut Work) -> Parsed<Option<R>>,
     ) -> Parsed<Option<R>> {
         work.spend(LEVEL_STEPS * (1 + steps.len()))?;
-        work.spend_on_bytes(steps.iter().map(|step| step.name().len()).sum())?;
         let result = self.root.edit_at(steps, |value| change(value, work)).transpose()?.flatten();
         self.is_changed |= result.is_some();
         let bytes = self.root.size().encoded_bytes as u64;
@@ -48,9 +48,9 @@ impl Draft {
         Ok(result)
     }
 
-    /// Returns the new root, and continues from it; `None` if nothing has changed since.
-    pub fn take_change(&mut self) -> Option<Value> {
-        core::mem::take(&mut self.is_changed).then(|| self.root.clone())
+    /// Whether anything has changed since the last call.
+    pub fn take_change(&mut self) -> bool {
+        core::mem::take(&mut self.is_changed)
     }
 
     /// Replaces the document if anything has changed, and returns whether it has.
@@ -70,6 +70,13 @@ pub(super) fn store(db: &mut Writer, key: &[u8], event: &'static str, root: Valu
     let freed_bytes = old.size().memory_bytes().saturating_sub(new_bytes);
     offload_if(freed_bytes >= LONG_BYTES, || drop(old));
     Ok(())
+}
+
+/// Returns a copy of a value for one more place. The places share it until a replica loads them
+/// from a snapshot, so its steps bound what a short command can make a document grow by.
+pub(super) fn copy(value: &Value, work: &mut Work) -> Parsed<Value> {
+    work.spend(value.size().memory_bytes() / COPIED_BYTES_PER_STEP)?;
+    Ok(value.clone())
 }
 
 /// Refuses a value of `depth` at a place with `levels` above it, if that is too deep.

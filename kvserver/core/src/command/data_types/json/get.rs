@@ -6,7 +6,7 @@ use super::path::{Path, PathText};
 use super::reply::{self, Format};
 use super::{NO_VALUE, find, query};
 use crate::command::prelude::*;
-use crate::store::types::json::{Excess, Node, Printer, Shape, Spacing, Step, Work};
+use crate::store::types::json::{Excess, Json, Node, Printer, Shape, Spacing, Step, Work};
 
 struct GetOptions<'a> {
     spacing: Spacing<'a>,
@@ -135,7 +135,11 @@ pub fn mget(args: &[Bytes]) -> Parsed<impl Query> {
     query(move |db, work| {
         let (keys, text) = (&args[1..args.len() - 1], PathText(&args[args.len() - 1]));
         let path = text.parse().ok();
-        let reply = |key: &Bytes| match (find(db, key, work), &path) {
+        // A key that is repeated allows no further work.
+        for key in BTreeSet::from_iter(paced(keys)) {
+            work.allow_for(db.record(key).map_or(0, Record::bytes) as usize);
+        }
+        let reply = |key: &Bytes| match (db.find::<Json>(key), &path) {
             (Ok(Some(document)), Some(path)) => {
                 Ok(text_of(document.root().node(), (text, path), Spacing::default(), work)?.into())
             }

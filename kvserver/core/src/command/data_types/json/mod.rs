@@ -3,6 +3,9 @@
 //! With JSONPath, a command replies for each selected value, with nil for one of another type.
 //! With the [older syntax](path::PathText::is_legacy) it replies for one value, or fails.
 //!
+//! No command has the flag `LINEAR`, which would keep all of them out of bundles. The usual path
+//! names one value, and [`Work`] limits the others.
+//!
 //! | file | job |
 //! |---|---|
 //! | `get.rs`, `inspect.rs` | Return values; describe them. |

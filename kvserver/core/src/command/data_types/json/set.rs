@@ -1,12 +1,16 @@
 //! The commands that set, merge, delete and clear values of any type.
 
 use alloc::collections::BTreeMap;
+use alloc::collections::btree_map::Entry;
 
-use super::draft::{Draft, check_depth, keep_outermost, store};
+use super::draft::{Draft, check_depth, copy, keep_outermost, store};
 use super::path::{Ending, Match, PathText};
 use super::{NO_DOCUMENT, find, parse_value, query, update};
 use crate::command::prelude::*;
 use crate::store::types::json::{Node, Number, Precision, Shape, Step, Value, Work};
+
+/// The steps for merging one member, besides one for each byte of its name.
+const MEMBER_STEPS: usize = 8;
 
 const NOT_AT_ROOT: Frame = Frame::error("ERR new objects must be created at the root");
 
@@ -76,7 +80,7 @@ impl Put<'_> {
         self.check_depth(levels_max.unwrap_or(0), work)?;
         for Match { steps, .. } in &all {
             draft.change(steps, work, |old, work| match self.overwrite {
-                Overwrite::Replace => replace(old, self.value.clone()),
+                Overwrite::Replace => replace(old, copy(&self.value, work)?),
                 Overwrite::Merge => merge_into(old, self.value.node(), work).map(Some),
             })?;
         }
@@ -122,8 +126,7 @@ fn replace(old: &mut Value, new: Value) -> Parsed<Option<()>> {
 
 fn merge_into(target: &mut Value, patch: Node, work: &mut Work) -> Parsed<()> {
     let Node::Object(changes) = patch else {
-        work.spend_on_bytes(patch.memory_bytes())?;
-        *target = patch.into();
+        *target = copy(&patch.into(), work)?;
         return Ok(());
     };
     if !matches!(target.node(), Node::Object(_)) {
@@ -131,7 +134,7 @@ fn merge_into(target: &mut Value, patch: Node, work: &mut Work) -> Parsed<()> {
     }
     let merged = target.edit(|members| {
         for (step, change) in changes.iter() {
-            work.spend(8 + step.name().len() / 16)?;
+            work.spend(MEMBER_STEPS + step.name().len())?;
             if matches!(change, Node::Null) {
                 members.remove(step);
                 continue;
@@ -205,7 +208,7 @@ fn root_of(db: Reader, key: &[u8], work: &mut Work) -> Parsed<Option<Value>> {
     Ok(find(db, key, work)?.map(|document| document.root().clone()))
 }
 
-/// Returns each key that a triple of `JSON.MSET` changes, with its root after that triple.
+/// Returns each key that a triple of `JSON.MSET` changes, with its root after all triples.
 ///
 /// As in Redis, each path selects its places in the document as it was before the command.
 fn plan_all<'a>(
@@ -214,22 +217,27 @@ fn plan_all<'a>(
     value_bytes_max: u64,
     work: &mut Work,
 ) -> Parsed<Vec<(&'a Bytes, Value)>> {
-    let (mut drafts, mut changes) = (BTreeMap::new(), Vec::new());
+    let (mut drafts, mut changed) = (BTreeMap::new(), Vec::new());
     for triple in triples.chunks(3) {
-        let stored = root_of(db, &triple[0], work)?;
         let [key, path, value] = triple else { return Err(wrong_arity("json.mset")) };
+        let (stored, draft) = match drafts.entry(key) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(place) => {
+                let stored = root_of(db, key, work)?;
+                let draft = Draft::new(stored.as_ref().unwrap_or(&Value::NULL), value_bytes_max);
+                place.insert((stored, draft))
+            }
+        };
         let path = PathText(path);
         ensure!(stored.is_some() || path.is_root(), NOT_AT_ROOT);
         work.allow_for(path.0.len() + value.len());
         work.spend(path.0.len() + value.len())?;
         let value = parse_value(value, None)?;
-        let first_draft = || Draft::new(stored.as_ref().unwrap_or(&Value::NULL), value_bytes_max);
-        let draft = drafts.entry(key).or_insert_with(first_draft);
         let put = Put { path, value, places: Places::Any, overwrite: Overwrite::Replace };
         put.apply(stored.as_ref(), draft, work)?;
-        changes.extend(draft.take_change().map(|root| (key, root)));
+        changed.extend(draft.take_change().then_some(key));
     }
-    Ok(changes)
+    Ok(changed.into_iter().map(|key| (key, drafts[key].1.root().clone())).collect())
 }
 
 /// `JSON.MSET key path value ...`

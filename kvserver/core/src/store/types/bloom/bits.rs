@@ -61,9 +61,8 @@ impl Bits {
 
     #[inline]
     pub fn set(&mut self, position: usize) {
-        if !self.get(position) {
-            self.rest_of_page_mut(position / 8)[0] |= 1 << (position % 8);
-        }
+        // Without a test of the bit, the cache misses of an item's bits overlap.
+        self.rest_of_page_mut(position / 8)[0] |= 1 << (position % 8);
     }
 
     pub fn write(&mut self, mut offset: usize, mut bytes: &[u8]) {

@@ -84,7 +84,7 @@ impl Bloom {
             filter.header.options |= FilterHeader::FIXED_CAPACITY;
         }
         let first_rate = if scales { error_rate * TIGHTENING_RATIO } else { error_rate };
-        filter.add_layer(capacity, first_rate, bytes_max).map(|()| filter)
+        filter.add_layer(plan_layer(capacity, first_rate)?, bytes_max).map(|()| filter)
     }
 
     /// Makes a filter without bits that are set. The caller has bounded its size.
@@ -108,6 +108,12 @@ impl Bloom {
         self.header.layers.iter().map(|layer| layer.hashes as usize).sum()
     }
 
+    /// Returns the size of the next layer if `items` new ones would need it, or else 0.
+    pub fn growth_bytes(&self, items: usize) -> u64 {
+        let layer = (items as u64 > self.room()).then(|| self.next_layer().ok());
+        layer.flatten().map_or(0, |layer| layer.bytes)
+    }
+
     /// Whether it may have the item.
     pub fn contains(&self, item: &[u8]) -> bool {
         self.has_bits_of(self.hash(item))
@@ -119,11 +125,8 @@ impl Bloom {
         if self.has_bits_of(hashes) {
             return Ok(false);
         }
-        let last = *self.header.layers.last().ok_or(Refusal::Impossible)?;
-        if last.items >= last.capacity {
-            let expansion = self.expansion().ok_or(Refusal::Full)?;
-            let capacity = last.capacity.saturating_mul(expansion.get().into());
-            self.add_layer(capacity, last.error_rate * TIGHTENING_RATIO, bytes_max)?;
+        if self.room() == 0 {
+            self.add_layer(self.next_layer()?, bytes_max)?;
         }
         let index = self.bits.len() - 1;
         let layer = &mut self.header.layers[index];
@@ -184,30 +187,47 @@ impl Bloom {
         layers.any(|(layer, bits)| hashes.positions(layer).all(|position| bits.get(position)))
     }
 
-    fn add_layer(&mut self, capacity: u64, error_rate: f64, bytes_max: u64) -> Result<(), Refusal> {
-        if capacity == 0 || error_rate == 0.0 {
-            return Err(Refusal::Impossible);
+    /// Returns how many more items the last layer takes.
+    fn room(&self) -> u64 {
+        self.header.layers.last().map_or(0, |last| last.capacity.saturating_sub(last.items))
+    }
+
+    fn next_layer(&self) -> Result<LayerHeader, Refusal> {
+        let expansion = self.expansion().ok_or(Refusal::Full)?;
+        let last = self.header.layers.last().filter(|_| self.len() < FilterHeader::LAYERS_MAX);
+        let last = last.ok_or(Refusal::Impossible)?;
+        let capacity = last.capacity.saturating_mul(expansion.get().into());
+        plan_layer(capacity, last.error_rate * TIGHTENING_RATIO)
+    }
+
+    fn add_layer(&mut self, layer: LayerHeader, bytes_max: u64) -> Result<(), Refusal> {
+        let bytes = self.header.bytes().saturating_add(layer.bytes);
+        if bytes > bytes_max {
+            return Err(Refusal::TooLarge { bytes });
         }
-        let bits_per_item = negative_ln(error_rate) / LN_2_SQUARED;
-        let words = ((capacity as f64 * bits_per_item) as u64).div_ceil(u64::BITS.into()).max(1);
-        let (bytes, hashes) = (words * 8, LayerHeader::hashes_for(bits_per_item));
-        let total_bytes = self.header.bytes().saturating_add(bytes);
-        if total_bytes > bytes_max {
-            return Err(Refusal::TooLarge { bytes: total_bytes });
-        }
-        let layer = LayerHeader {
-            capacity,
-            items: 0,
-            error_rate,
-            bits_per_item,
-            hashes,
-            bytes,
-            log2_of_bits: 0,
-        };
         self.header.layers.push(layer);
-        self.bits.push(Bits::zeros(bytes as usize));
+        self.bits.push(Bits::zeros(layer.bytes as usize));
         Ok(())
     }
+}
+
+/// Returns the smallest layer that has this error rate when it is full.
+fn plan_layer(capacity: u64, error_rate: f64) -> Result<LayerHeader, Refusal> {
+    if capacity == 0 || error_rate == 0.0 {
+        return Err(Refusal::Impossible);
+    }
+    let bits_per_item = negative_ln(error_rate) / LN_2_SQUARED;
+    let words = ((capacity as f64 * bits_per_item) as u64).div_ceil(u64::BITS.into()).max(1);
+    let (bytes, hashes) = (words * 8, LayerHeader::hashes_for(bits_per_item));
+    Ok(LayerHeader {
+        capacity,
+        items: 0,
+        error_rate,
+        bits_per_item,
+        hashes,
+        bytes,
+        log2_of_bits: 0,
+    })
 }
 
 impl From<&Filter> for Bloom {

@@ -45,6 +45,14 @@ fn clone_and_encoding_keep_their_bits() {
 }
 
 #[test]
+fn filter_grows_only_as_far_as_a_snapshot_can_load_it() {
+    let design = Design { capacity: 1, error_rate: 0.01, expansion: 2, scales: true };
+    let mut header = filled(design, 1).header;
+    header.layers = vec![header.layers[0]; FilterHeader::LAYERS_MAX];
+    assert_eq!(Bloom::of_header(header).add(b"more", u64::MAX), Err(Refusal::Impossible));
+}
+
+#[test]
 fn refused_layer_changes_nothing() {
     let design = Design { capacity: 2, error_rate: 0.01, expansion: 1000, scales: true };
     let mut filter = filled(design, 2);

@@ -13,7 +13,7 @@ const CONTAINER_BYTES: usize = 192;
 /// The place of a value.
 const ITEM_BYTES: usize = 24;
 /// What the two trees of names take for a member, besides its name.
-const MEMBER_BYTES: usize = 16;
+const MEMBER_BYTES: usize = 24;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Container {

@@ -14,7 +14,7 @@ const UNINDEXED_LEN_MAX: usize = 32;
 pub(super) struct Names {
     /// Each ticket with its name, sorted.
     by_ticket: Tree,
-    /// Each name with its ticket, sorted. Invariant: it has all names, or none.
+    /// The [`index_key`] of each name with its ticket, sorted. Invariant: it has all names, or none.
     by_name: Tree,
 }
 
@@ -28,7 +28,13 @@ impl Names {
             return self.iter().position(|own| own == name);
         }
         let (_, ticket) = self.by_name.find(&index_key(name)).ok()?;
-        Some(self.by_ticket.count_below(ticket))
+        // Until a name is removed, each ticket is its rank.
+        let has_gaps = self.by_ticket.edits() != self.by_ticket.len() as u64;
+        Some(if has_gaps {
+            self.by_ticket.count_below(ticket)
+        } else {
+            split_u64(ticket).0 as usize
+        })
     }
 
     /// Appends a name that it lacks.
@@ -63,7 +69,8 @@ fn index(by_name: &mut Tree, ticket: u64, name: &[u8]) {
     by_name.insert(by_name.count_below(&key), &[&key, &ticket.to_be_bytes()]);
 }
 
-/// The length makes sure that no key is the beginning of another.
+/// The checksum lets a search decide by the first bytes, although names often begin alike. The
+/// length makes sure that no key is the beginning of another.
 fn index_key(name: &[u8]) -> Vec<u8> {
-    [&Varint::new(name.len() as u64), name].concat()
+    [&crc32c::crc32c(name).to_be_bytes()[..], &Varint::new(name.len() as u64), name].concat()
 }

@@ -126,7 +126,7 @@ pub(crate) enum Items<'a> {
 }
 
 /// Takes the encoding of one value off the front, without a look at its items.
-#[inline]
+#[inline(always)] // It is the inner loop of every pass over packed items.
 pub(super) fn take_value<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
     let (tag, mut rest) = input.split_first()?;
     let content_bytes = match *tag {
@@ -156,7 +156,7 @@ impl<'a> Node<'a> {
         Self::try_decode(encoded).unwrap_or(Self::Null)
     }
 
-    #[inline]
+    #[inline(always)] // As `take_value`.
     fn try_decode(encoded: &'a [u8]) -> Option<Self> {
         let (tag, mut rest) = encoded.split_first()?;
         Some(match *tag {

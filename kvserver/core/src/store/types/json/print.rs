@@ -2,7 +2,13 @@
 
 use alloc::vec::Vec;
 
-use super::{Excess, Node, Number, Shape, Step, Work};
+use super::node::packed_items;
+use super::{Excess, Items, Node, Number, Shape, Step, Work};
+
+/// About the size of a value with its name.
+const PACKED_BYTES_PER_STEP: usize = 8;
+/// Other fibers may run between two such pieces of a string.
+const STRING_PIECE_BYTES: usize = 64 << 10;
 
 /// The options of `JSON.GET`. Without them the text is compact.
 #[derive(Clone, Copy, Default)]
@@ -12,6 +18,12 @@ pub(crate) struct Spacing<'a> {
     pub newline: &'a [u8],
     /// Follows a colon.
     pub space: &'a [u8],
+}
+
+impl Spacing<'_> {
+    fn is_compact(&self) -> bool {
+        self.indent.is_empty() && self.newline.is_empty() && self.space.is_empty()
+    }
 }
 
 pub(crate) struct Printer<'a> {
@@ -42,19 +54,17 @@ impl<'a> Printer<'a> {
     }
 
     pub fn value(&mut self, node: Node) -> Printed {
-        self.work.spend(1)?;
         match node {
-            Node::Null => self.put(b"null"),
-            Node::Boolean(true) => self.put(b"true"),
-            Node::Boolean(false) => self.put(b"false"),
-            Node::Number(Number::Integer(it)) => self.put(itoa::Buffer::new().format(it)),
-            Node::Number(Number::Unsigned(it)) => self.put(itoa::Buffer::new().format(it)),
-            Node::Number(Number::Float(it)) => self.put(ryu::Buffer::new().format(it)),
-            Node::String(text) => self.string(text)?,
-            Node::Array(items) | Node::Object(items) => {
-                self.container(items.shape(), items.iter(), Self::value)?;
-            }
+            Node::Array(items) | Node::Object(items) => match items {
+                Items::Packed(_, packed) if self.spacing.is_compact() => {
+                    self.work.spend(1 + packed.len() / PACKED_BYTES_PER_STEP)?;
+                }
+                _ => return self.container(items.shape(), items.iter(), Self::value),
+            },
+            Node::String(text) => return self.string(text),
+            _ => self.work.spend(1)?,
         }
+        put_compact(&mut self.out, node);
         Ok(())
     }
 
@@ -71,7 +81,8 @@ impl<'a> Printer<'a> {
         items: impl Iterator<Item = (Step<'s>, T)>,
         print: impl Fn(&mut Self, T) -> Printed,
     ) -> Printed {
-        let [open, close] = if shape == Shape::Array { *b"[]" } else { *b"{}" };
+        let [open, close] = brackets(shape);
+        self.work.spend(1)?;
         self.out.push(open);
         self.level += 1;
         let mut is_empty = true;
@@ -108,35 +119,104 @@ impl<'a> Printer<'a> {
         if !text.is_empty() {
             self.work.check_output(self.out.len() + text.len() * count)?;
             self.work.spend_on_bytes(text.len() * count)?;
-            (0..count).for_each(|_| self.put(text));
+            (0..count).for_each(|_| self.out.extend_from_slice(text));
         }
         Ok(())
     }
 
-    fn string(&mut self, mut text: &[u8]) -> Printed {
-        self.work.spend_on_bytes(text.len())?;
+    fn string(&mut self, text: &[u8]) -> Printed {
+        self.work.spend(1)?;
         self.out.push(b'"');
-        while let Some(at) = text.iter().position(|byte| matches!(byte, ..b' ' | b'"' | b'\\')) {
-            self.put(&text[..at]);
-            match text[at] {
-                b'\x08' => self.put(b"\\b"),
-                b'\x0c' => self.put(b"\\f"),
-                b'\n' => self.put(b"\\n"),
-                b'\r' => self.put(b"\\r"),
-                b'\t' => self.put(b"\\t"),
-                control @ ..b' ' => self.put(format!("\\u{control:04x}")),
-                other => self.put([b'\\', other]),
+        for piece in text.chunks(STRING_PIECE_BYTES) {
+            self.work.spend_on_bytes(piece.len())?;
+            put_escaped(&mut self.out, piece);
+        }
+        self.out.push(b'"');
+        Ok(())
+    }
+}
+
+/// Prints a scalar or a packed value. Most of a document is those, so this loop has no checks.
+fn put_compact(out: &mut Vec<u8>, node: Node) {
+    let put_string = |out: &mut Vec<u8>, text| {
+        out.push(b'"');
+        put_escaped(out, text);
+        out.push(b'"');
+    };
+    match node {
+        Node::Null => out.extend_from_slice(b"null"),
+        Node::Boolean(true) => out.extend_from_slice(b"true"),
+        Node::Boolean(false) => out.extend_from_slice(b"false"),
+        Node::Number(number) => put_number(out, number),
+        Node::String(text) => put_string(out, text),
+        Node::Array(items) | Node::Object(items) => {
+            let Items::Packed(shape, packed) = items else { unreachable!("its items are packed") };
+            let [open, close] = brackets(shape);
+            out.push(open);
+            for (name, encoded) in packed_items(shape, packed) {
+                if shape == Shape::Object {
+                    put_string(out, name);
+                    out.push(b':');
+                }
+                match Node::of_encoded(encoded) {
+                    Node::String(text) => put_string(out, text),
+                    other => put_compact(out, other),
+                }
+                out.push(b',');
             }
-            self.work.pause_if_due(1);
-            text = &text[at + 1..];
+            out.pop_if(|last| *last == b',');
+            out.push(close);
         }
-        self.put(text);
-        self.out.push(b'"');
-        Ok(())
     }
+}
 
-    #[inline]
-    fn put(&mut self, text: impl AsRef<[u8]>) {
-        self.out.extend_from_slice(text.as_ref());
+fn brackets(shape: Shape) -> [u8; 2] {
+    if shape == Shape::Array { *b"[]" } else { *b"{}" }
+}
+
+#[inline(never)] // Its buffers would deepen each level of `put_compact`.
+fn put_number(out: &mut Vec<u8>, number: Number) {
+    let mut put = |text: &str| out.extend_from_slice(text.as_bytes());
+    match number {
+        Number::Integer(integer) => put(itoa::Buffer::new().format(integer)),
+        Number::Unsigned(integer) => put(itoa::Buffer::new().format(integer)),
+        Number::Float(float) => put(ryu::Buffer::new().format_finite(float)),
+    }
+}
+
+/// Whether a byte of a string needs an escape.
+static IS_SPECIAL: [bool; 256] = {
+    let (mut table, mut byte) = ([false; 256], 0);
+    while byte <= b'\\' {
+        table[byte as usize] = matches!(byte, ..b' ' | b'"' | b'\\');
+        byte += 1;
+    }
+    table
+};
+
+#[inline]
+fn put_escaped(out: &mut Vec<u8>, text: &[u8]) {
+    // A loop without branches is faster than one that stops at the first such byte.
+    if text.iter().fold(false, |any, byte| any | IS_SPECIAL[usize::from(*byte)]) {
+        put_with_escapes(out, text);
+    } else {
+        out.extend_from_slice(text);
+    }
+}
+
+#[inline(never)]
+fn put_with_escapes(out: &mut Vec<u8>, text: &[u8]) {
+    let digit = |value: u8| b"0123456789abcdef"[usize::from(value)];
+    for byte in text.iter().copied() {
+        match byte {
+            b'"' | b'\\' => out.extend([b'\\', byte]),
+            b'\x08' => out.extend(b"\\b"),
+            b'\x0c' => out.extend(b"\\f"),
+            b'\n' => out.extend(b"\\n"),
+            b'\r' => out.extend(b"\\r"),
+            b'\t' => out.extend(b"\\t"),
+            ..b' ' => out.extend([b'\\', b'u', b'0', b'0', digit(byte >> 4), digit(byte & 0xf)]),
+            _ => out.push(byte),
+        }
     }
 }

@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use triomphe::Arc;
 
 /// A node is split beyond this many values or children. A write copies one node of each level.
-const FANOUT: usize = 32;
+const FANOUT: usize = 12;
 
 #[derive(Clone, Debug)]
 pub(super) struct Sequence<T> {

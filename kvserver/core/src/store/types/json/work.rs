@@ -63,7 +63,7 @@ impl Work {
 
     /// Lets other fibers run from time to time, so that a long command does not delay consensus.
     #[inline]
-    pub(super) fn pause_if_due(&mut self, steps: usize) {
+    fn pause_if_due(&mut self, steps: usize) {
         self.steps_since_yield = self.steps_since_yield.saturating_add(steps);
         if self.steps_since_yield >= STEPS_PER_YIELD {
             self.steps_since_yield = 0;

@@ -6,6 +6,7 @@
 use alloc::collections::BTreeMap;
 use alloc::collections::btree_map::Entry;
 
+use regex_automata::nfa::thompson::WhichCaptures;
 use regex_automata::{Input, meta};
 use regex_syntax::ParserBuilder;
 use regex_syntax::hir::{Class, Hir, HirKind};
@@ -82,7 +83,8 @@ fn compile(pattern: &[u8], work: &mut Work) -> Parsed<Option<Box<Pattern>>> {
     });
     ensure!(ranges <= RANGES_MAX, TOO_COMPLEX);
     work.spend(RANGE_STEPS * ranges)?;
-    let config = meta::Config::new().nfa_size_limit(None);
+    // A search would keep the position of each group in each of its states.
+    let config = meta::Config::new().nfa_size_limit(None).which_captures(WhichCaptures::Implicit);
     let build = || meta::Builder::new().configure(config).build_from_hir(&hir).ok();
     let regex = offload_if(ranges > TEXT_BYTES_MAX, build).ok_or(TOO_COMPLEX)?;
     Ok(Some(Box::new(Pattern { cache: regex.create_cache(), regex, atoms: size(&hir, &|_| 1) })))
@@ -94,10 +96,10 @@ fn size(hir: &Hir, of_class: &dyn Fn(&Class) -> usize) -> usize {
         HirKind::Empty | HirKind::Look(_) => 1,
         HirKind::Literal(literal) => literal.0.len(),
         HirKind::Class(class) => of_class(class).max(1),
-        HirKind::Capture(group) => size(&group.sub, of_class),
+        HirKind::Capture(group) => size(&group.sub, of_class).saturating_add(1),
         HirKind::Repetition(repeated) => {
             let copies = repeated.max.unwrap_or(repeated.min).max(1) as usize;
-            size(&repeated.sub, of_class).saturating_mul(copies)
+            size(&repeated.sub, of_class).saturating_add(1).saturating_mul(copies)
         }
         HirKind::Concat(parts) | HirKind::Alternation(parts) => {
             parts.iter().fold(0, |sum: usize, part| sum.saturating_add(size(part, of_class)))

@@ -32,7 +32,9 @@ impl Path<'_> {
         let found = search.run(self, root, &mut trail)?;
         let to_match = |(place, node)| {
             let steps = trail.steps_to(place);
+            // Sorting the matches and changing them both compare their names.
             work.spend(steps.len())?;
+            work.spend_on_bytes(steps.iter().map(|step| step.name().len()).sum())?;
             work.count_output(size_of_val(&steps[..]))?;
             Ok(Match { steps, node })
         };
