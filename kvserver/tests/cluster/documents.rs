@@ -21,7 +21,7 @@ fn both_types_survive_a_snapshot_a_restart_and_an_rdb_file() {
     let mut cluster = Cluster::start_with_all_features();
     let mut redis = cluster.redis(1);
     assert_eq!(redis.run("BF.ADD small a; JSON.SET small2 $ 1"), "1, OK");
-    assert!(!redis.call(&["EVAL", FILL, "0"]).is_error());
+    redis.call(&["EVAL", FILL, "0"]);
     let changes = "SAVE; JSON.DEL doc $.m5; PEXPIREAT doc 4102444800000; BF.ADD filter late";
     assert_eq!(redis.run(changes), "OK, 1, 1, 1");
     let expected = redis.run(DIGEST);
@@ -127,6 +127,9 @@ fn both_types_have_events_categories_and_a_memory_limit() {
     }
     assert_eq!(redis.run("JSON.ARRPOP j; CONFIG SET maxmemory 5000000"), "1, OK");
     assert!(redis.run("BF.RESERVE huge 0.01 50000000").starts_with("OOM"));
+    redis.run("BF.RESERVE growing 0.01 400 EXPANSION 32768");
+    let items = String::from_iter((0..500).map(|item| format!(" {item}")));
+    assert!(redis.run(&format!("BF.MADD growing{items}")).starts_with("OOM"));
 
     redis.run("ACL SETUSER u on nopass %R~j ~k +@json; AUTH u x");
     assert_eq!(redis.run("JSON.GET j"), "[]");

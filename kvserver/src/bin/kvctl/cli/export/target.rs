@@ -42,11 +42,17 @@ fn refusal(command: &Command, text: &str) -> anyhow::Error {
         (b"HPEXPIREAT", _) if is_unknown => "; hash fields that expire need Redis 7.4 or Valkey 9",
         ([b'A', b'R', ..], _) if is_unknown => "; arrays need Redis 8.8",
         (b"JSON.SET", _) if is_unknown => "; JSON documents need Redis 8, or a JSON module",
-        (b"RESTORE", "ERR") => "; Bloom filters need Redis 8, or its Bloom module",
+        (b"RESTORE", "ERR") if has_module(command) => "; it needs the Bloom module of Redis",
         (b"SELECT", _) => "; raise its setting `databases`, or MOVE the keys",
         _ => "",
     };
     anyhow!("the target refuses {}: {text}{advice}", describe(command))
+}
+
+/// Whether the payload of a `RESTORE` belongs to a module.
+fn has_module(restore: &Command) -> bool {
+    let payload = restore.get(3).and_then(|dump| Payload::new(dump, u64::MAX).ok());
+    payload.is_some_and(|payload| payload.has_module_value())
 }
 
 impl Target {

@@ -12,6 +12,7 @@ use super::commands::{Cursor, ReadError, read_transaction};
 use super::expiry::unix_ms;
 use super::input::{Content, Input};
 use super::load::{LoadOptions, Loader, Skipped};
+use super::modules::OtherDialect;
 use super::rehearsal::execute;
 use super::target::check_database;
 use super::translate::translate;
@@ -45,6 +46,10 @@ pub fn convert(parts: &[Input], loader: &Loader, server: &dyn Server) -> Result<
         let may_be_truncated = index + 1 == parts.len();
         replay
             .apply_part(part, may_be_truncated)
+            .map_err(|error| match error.is::<OtherDialect>() {
+                true => error.context("import an RDB file of that server, or use --from"),
+                false => error,
+            })
             .with_context(|| format!("in {}", part.path.display()))?;
     }
     let result = Input::temporary(|out| Ok(replay.store.export(out)?))?;

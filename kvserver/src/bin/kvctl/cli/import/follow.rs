@@ -11,6 +11,7 @@ use serde_json::json;
 
 use super::input::Input;
 use super::load::Loader;
+use super::modules::OtherDialect;
 use super::rehearsal::Rehearsal;
 use super::source::{
     Control, Endpoint, Fence, NoReplicas, Position, Replica, Resync, is_disconnection,
@@ -87,6 +88,9 @@ pub fn run(
     }
     if let Err(error) = follower.target.release_all_expiries() {
         loader.progress.warn(format_args!("{error:#}"));
+    }
+    if error.is::<OtherDialect>() {
+        bail!(NoReplicas(OtherDialect.to_string()));
     }
     // The text hides the type `NoReplicas`, which would start another import.
     bail!("not switched over (to start again, add --flush): {error:#}")

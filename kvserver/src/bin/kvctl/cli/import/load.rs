@@ -1,6 +1,6 @@
 //! Turns RDB data into commands. A large value becomes several, so that log entries stay small.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
@@ -81,8 +81,7 @@ pub struct Loader<'a> {
     pub progress: &'a Progress,
     /// The commands of modules that have had their warning.
     omitted_commands: RefCell<BTreeSet<String>>,
-    /// Whether the source has shown a filter of Valkey. Its `BF.*` commands then concern those.
-    pub has_valkey_filters: Cell<bool>,
+    pub dialect: modules::Dialect,
 }
 
 impl<'a> Loader<'a> {
@@ -91,7 +90,7 @@ impl<'a> Loader<'a> {
             options,
             progress,
             omitted_commands: RefCell::default(),
-            has_valkey_filters: Cell::new(false),
+            dialect: modules::Dialect::default(),
         }
     }
 
@@ -203,10 +202,15 @@ impl<'a> Loader<'a> {
                     totals.scripts += 1;
                 }
                 Item::Skipped { module, key } => {
-                    self.has_valkey_filters.update(|has| has || module == modules::VALKEY_FILTER);
+                    self.dialect
+                        .has_valkey_filters
+                        .update(|has| has || module == modules::VALKEY_FILTER);
                     *totals.skipped.entry(module).or_default() += u64::from(key.is_some());
                 }
-                Item::Aux { name, value } => totals.is_base |= name == b"aof-base" && value == b"1",
+                Item::Aux { name, value } => {
+                    totals.is_base |= name == b"aof-base" && value == b"1";
+                    self.dialect.is_valkey.update(|is| is || name == b"valkey-ver");
+                }
             }
         }
         totals.bytes = reader.offset();

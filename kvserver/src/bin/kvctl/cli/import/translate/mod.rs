@@ -272,6 +272,29 @@ mod tests {
     }
 
     #[test]
+    fn of_valkey_only_whole_documents_pass() {
+        let progress = Progress::new(OutputFormat::Text);
+        let options = LoadOptions {
+            limits: Default::default(),
+            holds_expiries: true,
+            skips_modules: true,
+            feature_level: MODULE_TYPES,
+        };
+        let loader = Loader::new(options, &progress);
+        loader.dialect.is_valkey.set(true);
+        let passes = |line: &'static str| {
+            let result = translate(&loader, &Vec::from_iter(line.split(' ').map(Bytes::from)));
+            result.map_err(|error| assert!(error.is::<modules::OtherDialect>())).is_ok()
+        };
+        assert!(
+            ["JSON.SET k . 1 NX", "JSON.DEL k", "JSON.MSET a $ 1 b $ 2"].into_iter().all(passes)
+        );
+        assert!(
+            !["JSON.DEL k $.a", "JSON.CLEAR k", "JSON.MSET a $ 1 b x 2"].into_iter().any(passes)
+        );
+    }
+
+    #[test]
     fn later_commands_pass_if_the_cluster_has_them() {
         let translated = |line| translated(line, SAFEGUARDS).unwrap();
         for line in ["BITOP ONE d a b", "XTRIM s MAXLEN = 1 ACKED", "XNACK s g FAIL IDS 1 1-1"] {
