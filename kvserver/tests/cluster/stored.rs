@@ -11,7 +11,8 @@
 //! deliveries to a frozen node. `level-7-journal.tar.gz` has log format 3: one node that was killed
 //! while its partitions used the journal. `level-7-transactions.tar.gz` has state format 11: one
 //! node that was killed with locks and outboxes. `level-7-scripts.tar.gz` adds scripts and waits
-//! across partitions. `release.rs` opens what a whole release has written.
+//! across partitions. `level-7-modules.tar.gz` has three nodes with JSON documents and Bloom
+//! filters. `release.rs` opens what a whole release has written.
 
 mod release;
 
@@ -271,4 +272,28 @@ fn scripts_and_waits_across_partitions_replay_with_the_same_result() {
     let mut waiter = crate::blocking::block(&cluster, 1, "BLPOP c d 0");
     redis.run("RPUSH d w");
     assert_eq!(waiter.next(), "[d w]");
+}
+
+/// Database 1 is in the snapshot, and 2 is in the log. An x86_64 node has computed the digests, so
+/// on ARM64 this also shows that paths, powers and a filter's bits come out the same.
+#[test]
+fn documents_and_filters_replay_with_the_same_result() {
+    let mut cluster = Cluster::prepare(&[CLUSTER_ID]);
+    unpack(&cluster, "7-modules", "data");
+    cluster.start_all();
+    let digests = ["522c76ac", "7539f812", "704d9aaf", "f2be8d72"].map(|end| format!("{end:0>40}"));
+    for database in [1, 2] {
+        let mut redis = cluster.redis(database);
+        redis.run(&format!("SELECT {database}"));
+        assert_eq!(
+            redis.run("JSON.GET small;JSON.GET large $.m1;JSON.OBJLEN large"),
+            r#"{"z":1.0,"a":[null,true,-7,18446744073709551615,"é"]}, "#.to_owned()
+                + "[[59,0.8122523963562356]], 59"
+        );
+        assert_eq!(redis.run("BF.CARD filter;BF.MEXISTS filter 0 399 absent"), "400, [1 1 0]");
+        assert_eq!(
+            redis.run("DEBUG DIGEST-VALUE small large filter tiny"),
+            format!("[{}]", digests.join(" "))
+        );
+    }
 }
