@@ -11,7 +11,7 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use rustls::server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier};
 use rustls::{CertificateError, ClientConfig, RootCertStore, ServerConfig};
 
 use crate::expiry::Expiry;
@@ -129,12 +129,18 @@ impl Loaded {
         let optional_users = users.clone().allow_unauthenticated().build();
         let optional_users = optional_users.map_err(|error| unusable(user_path, &error))?;
         let users = users.build().map_err(|error| unusable(user_path, &error))?;
-        let server = |clients| {
-            ServerConfig::builder_with_provider(provider.clone())
+        let server = |clients: Arc<dyn ClientCertVerifier>| {
+            let verifies_clients = clients.offer_client_auth();
+            let mut config = ServerConfig::builder_with_provider(provider.clone())
                 .with_safe_default_protocol_versions()?
                 .with_client_cert_verifier(clients)
-                .with_single_cert(chain.clone(), key.clone_key())
-                .map(Arc::new)
+                .with_single_cert(chain.clone(), key.clone_key())?;
+            if verifies_clients {
+                // A resumed session keeps its client's certificate, even after that has expired.
+                config.session_storage = Arc::new(NoServerSessionStorage {});
+                config.send_tls13_tickets = 0;
+            }
+            Ok(Arc::new(config))
         };
         let client = || {
             ClientConfig::builder_with_provider(provider.clone())
@@ -160,14 +166,7 @@ impl Loaded {
 
     /// Verifies the local certificate as a peer with the same CAs would, in both roles.
     pub fn verify(&self, paths: &Paths) -> Result<(), TlsError> {
-        let (own, links) = self.content.chain.split_first().expect("an empty chain is refused");
-        let now = UnixTime::now();
-        let algorithms = self.provider.signature_verification_algorithms.all;
-        let verified = self.members.verify_client_cert(own, links, now).and_then(|_| {
-            let own = ParsedCertificate::try_from(own)?;
-            verify_server_cert_signed_by_trust_anchor(&own, &self.roots, links, now, algorithms)
-        });
-        verified.map_err(|error| match error {
+        self.verify_member(&self.content.chain).map_err(|error| match error {
             rustls::Error::InvalidCertificate(
                 CertificateError::UnknownIssuer | CertificateError::BadSignature,
             ) => {
@@ -177,6 +176,16 @@ impl Loaded {
             rustls::Error::InvalidCertificate(error) => unusable(&paths.certificate, &error),
             error => unusable(&paths.certificate, &error),
         })
+    }
+
+    /// Verifies a chain in both roles of a node: as a client and as a server.
+    pub fn verify_member(&self, chain: &[CertificateDer]) -> Result<(), rustls::Error> {
+        let (own, links) = chain.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
+        let now = UnixTime::now();
+        let algorithms = self.provider.signature_verification_algorithms.all;
+        self.members.verify_client_cert(own, links, now)?;
+        let own = ParsedCertificate::try_from(own)?;
+        verify_server_cert_signed_by_trust_anchor(&own, &self.roots, links, now, algorithms)
     }
 
     pub fn is_for(&self, host: &str) -> bool {

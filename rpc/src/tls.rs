@@ -278,6 +278,16 @@ impl Stream {
         names.into_iter().flatten().map(Vec::from).collect()
     }
 
+    /// Returns whether a node could run with the peer's certificate: it is from the cluster's CA,
+    /// names a host, and is valid for a server too.
+    #[doc(hidden)]
+    pub fn has_node_certificate(&self, tls: &Tls) -> bool {
+        let Some(session) = self.session.get() else { return false };
+        let chain = session.connection.lock().peer_certificates().unwrap_or_default().to_vec();
+        chain.first().and_then(|own| Fields::read(own)).is_some_and(|own| own.names_host())
+            && tls.certificates.current().verify_member(&chain).is_ok()
+    }
+
     /// Waits for the client's first byte. A silent client is plain, as an idle one of a pool is: a
     /// TLS client begins its handshake at once.
     fn is_handshake_next(&self, deadline: Instant) -> io::Result<bool> {

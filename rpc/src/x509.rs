@@ -10,7 +10,9 @@ use der::{Decode, Reader, SliceReader, Tag, TagNumber, Tagged};
 const COMMON_NAME: &[u8] = &[0x55, 4, 3];
 const ALTERNATIVE_NAMES: &[u8] = &[0x55, 29, 17];
 const EXTENSIONS: Tag = Tag::ContextSpecific { constructed: true, number: TagNumber(3) };
+const DNS_NAME: Tag = Tag::ContextSpecific { constructed: false, number: TagNumber(2) };
 const URI: Tag = Tag::ContextSpecific { constructed: false, number: TagNumber(6) };
+const IP_ADDRESS: Tag = Tag::ContextSpecific { constructed: false, number: TagNumber(7) };
 
 pub(crate) struct Fields<'a> {
     pub issuer: AnyRef<'a>,
@@ -49,10 +51,19 @@ impl<'a> Fields<'a> {
 
     /// Returns the URIs among the subject's alternative names.
     pub fn uris(&self) -> Option<Vec<&'a [u8]>> {
+        let names = self.alternative_names()?;
+        Some(names.into_iter().filter(|name| name.tag() == URI).map(AnyRef::value).collect())
+    }
+
+    pub fn names_host(&self) -> bool {
+        let mut names = self.alternative_names().into_iter().flatten();
+        names.any(|name| [DNS_NAME, IP_ADDRESS].contains(&name.tag()))
+    }
+
+    fn alternative_names(&self) -> Option<Vec<AnyRef<'a>>> {
         let extensions = children(*children(self.extensions?)?.first()?)?;
         let encoded = value_of(ALTERNATIVE_NAMES, extensions)?;
-        let names = children(AnyRef::from_der(encoded.value()).ok()?)?;
-        Some(names.into_iter().filter(|name| name.tag() == URI).map(AnyRef::value).collect())
+        children(AnyRef::from_der(encoded.value()).ok()?)
     }
 }
 

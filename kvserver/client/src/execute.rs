@@ -114,6 +114,10 @@ pub fn session_to_wire(session: Option<(u128, u64)>) -> (Bytes, u64) {
     }
 }
 
+/// The client id of an import's session begins with these bytes, so the audit log of any node
+/// recognizes each of its batches. A command for that purpose would change how a batch runs.
+pub const IMPORT_ID_PREFIX: &[u8] = b"import";
+
 /// The sender of a request.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Origin {

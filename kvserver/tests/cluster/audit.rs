@@ -1,7 +1,9 @@
-//! The audit log: which requests get a line. `audit/` has its secrets, its files and the RPC port.
+//! The audit log: which requests get a line. `audit/` has the tests of special topics.
 
+mod exports;
 mod files;
 mod kvctl;
+mod scripts;
 mod secrets;
 
 use std::fs;
@@ -30,7 +32,7 @@ fn lines(cluster: &Cluster, id: u64) -> Vec<Value> {
 }
 
 /// Returns the lines that have all fields of `pattern`.
-fn matching(cluster: &Cluster, id: u64, pattern: &Value) -> Vec<Value> {
+pub fn matching(cluster: &Cluster, id: u64, pattern: &Value) -> Vec<Value> {
     let fields = pattern.as_object().unwrap();
     let mut lines = lines(cluster, id);
     lines.retain(|line| fields.iter().all(|(name, value)| line[name] == *value));
@@ -104,13 +106,15 @@ fn command_of_the_page_says_who_flushed_database_3() {
 
     let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/audit.md"));
     let page = page.unwrap();
-    let command = page.split_once("$ jq").unwrap().1.split_once("\n20").unwrap().0;
+    let command = page.split_once("\n$ ").unwrap().1.split_once("\n20").unwrap().0;
     if Command::new("jq").arg("--version").output().is_err() {
         squall_test_support::skip!("jq is not installed");
         return;
     }
     let dir = path(&cluster, 1).with_file_name("");
-    let output = Command::new("sh").arg("-c").arg(format!("jq{command}")).current_dir(dir).output();
+    // The file of a node that has crashed, and is still down.
+    fs::write(path(&cluster, 0), r#"{"node":0,"event":"flush","us"#).unwrap();
+    let output = Command::new("sh").arg("-c").arg(command).current_dir(dir).output();
     let output = String::from_utf8(output.unwrap().stdout).unwrap();
     let rows = Vec::from_iter(output.lines().map(|row| row.split_once('\t').unwrap()));
     let row = |outcome| format!("ann\t{address}\tflushdb\t{outcome}");
@@ -258,7 +262,7 @@ fn refusals_name_the_command_and_its_keys() {
             "bob flushdb [3] NOPERM",
             "bob set [3] [other] NOPERM",
             "bob get [3] [other] transaction NOPERM",
-            "bob flushdb script NOPERM",
+            "bob flushdb [3] script NOPERM",
             "bob get [3] [own:1] LIMIT",
         ]
     );
@@ -283,6 +287,28 @@ fn only_chosen_users_and_keys_have_their_commands_logged() {
             "ann client|info",
             "ann set [0] [other]",
         ]
+    );
+}
+
+#[test]
+fn commands_that_may_return_values_of_chosen_keys_are_logged() {
+    let cluster = Cluster::single_node(&[ON, "audit_keys=card:*"]);
+    let mut redis = cluster.redis(1);
+    redis.run("RPUSH l 1;SORT l;PREFIX other;RANGE [cat1 [cat2;CHANGES 0 PREFIX other");
+    redis.run("CHANGES 0;SORT l GET card:*;SORT_RO l BY card:*;PREFIX c;PREFIX card:1;RANGE - +");
+    assert_eq!(
+        show(&cluster, 1, "command", "command outcome"),
+        ["changes ok", "sort ok", "sort_ro ok", "prefix ok", "prefix ok", "range ok"]
+    );
+}
+
+#[test]
+fn resets_of_logs_have_lines() {
+    let cluster = Cluster::single_node(&[ON]);
+    cluster.redis(1).run("LATENCY RESET;HOTKEYS RESET;ACL LOG RESET");
+    assert_eq!(
+        show(&cluster, 1, "admin", "command"),
+        ["latency|reset", "hotkeys|reset", "acl|log", "slowlog|reset"]
     );
 }
 

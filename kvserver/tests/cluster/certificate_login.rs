@@ -1,12 +1,13 @@
 //! A name in a client's certificate selects its user.
 
 use std::process::Command;
+use std::time::{Duration, SystemTime};
 
 use serde_json::json;
 use squall_kvserver::resp::{Reply, RespClient};
 use squall_rpc::tls::Tls;
 
-use crate::audit::{ON, expect};
+use crate::audit::{ON, expect, matching};
 use crate::encryption::{has_openssl, make_certificates, settings};
 use crate::harness::{Cluster, KVCTL, TIMEOUT, eventually};
 
@@ -146,6 +147,54 @@ fn first_uri_of_an_enabled_user_counts_and_a_certificate_can_be_required() {
     let tls = issue(&cluster, "nodes", &format!("-subj /CN=ann -addext subjectAltName={names}"));
     assert_eq!(run(&mut connect(&cluster, 1, &tls), "ACL WHOAMI"), "spiffe://shop/cart");
     assert!(!admits_password_alone(&cluster));
+}
+
+#[test]
+fn expired_certificate_resumes_no_session() {
+    const AUTHORITY: &str = "[ca]\ndefault_ca=own\n[own]\ndatabase=index\nnew_certs_dir=.\n\
+        rand_serial=yes\ndefault_md=sha256\ncopy_extensions=copy\npolicy=any\n\
+        [any]\ncommonName=supplied\n";
+    let Some(cluster) = start(1, &[BY_NAME, CLIENT_CA]) else { return };
+    issue(&cluster, "clients", "-subj /CN=ann");
+    let file = |name| cluster.config_file().with_file_name("clients").join(name);
+    std::fs::write(file("ca.cnf"), AUTHORITY).unwrap();
+    std::fs::write(file("index"), "").unwrap();
+    let end = SystemTime::now() + Duration::from_secs(5);
+    let date = humantime::format_rfc3339_seconds(end).to_string().replace(['-', ':', 'T'], "");
+    let command = "ca -batch -notext -config ca.cnf -cert ca.pem -keyfile ca.key -in app.csr -out \
+                   app.pem -enddate";
+    let mut openssl = Command::new("openssl");
+    let output = openssl.args(command.split(' ')).arg(date).current_dir(file("")).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+
+    // A `Tls` keeps the sessions that its server offers.
+    let tls = Tls::load(&file("app.pem"), &file("app.key"), &file("../nodes/ca.pem")).unwrap();
+    assert_eq!(run(&mut connect(&cluster, 1, &tls), "ACL WHOAMI"), "ann");
+    let left = end.duration_since(SystemTime::now()).unwrap_or_default();
+    std::thread::sleep(left + Duration::from_millis(1100));
+    assert_eq!(run(&mut connect(&cluster, 1, &tls), "ACL WHOAMI"), "closed");
+}
+
+#[test]
+fn certificates_of_nodes_cause_no_refusal() {
+    let Some(cluster) = start(1, &[BY_NAME]) else { return };
+    // `kvctl` has presented the certificate of this node. Another node may have its own.
+    let folder = cluster.config_file().with_file_name("other");
+    std::fs::create_dir(&folder).unwrap();
+    for name in ["ca.pem", "ca.key"] {
+        std::fs::copy(folder.with_file_name("nodes").join(name), folder.join(name)).unwrap();
+    }
+    crate::encryption::issue(&folder, "127.0.0.2", 1);
+    let [certificate, key, authority] =
+        ["node.pem", "node.key", "ca.pem"].map(|it| folder.join(it));
+    let other = &mut connect(&cluster, 1, &Tls::load(&certificate, &key, &authority).unwrap());
+    assert_eq!(run(other, "AUTH sesame"), "OK");
+    assert_eq!(run(other, "ACL LOG"), "");
+
+    let unknown = issue(&cluster, "nodes", "-subj /CN=node -addext subjectAltName=DNS:app");
+    run(&mut connect(&cluster, 1, &unknown), "PING");
+    expect(&cluster, 1, json!({ "error": "NOAUTH" }));
+    assert_eq!(matching(&cluster, 1, &json!({ "error": "NOUSER" })).len(), 1);
 }
 
 #[test]

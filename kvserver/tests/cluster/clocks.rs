@@ -8,7 +8,7 @@ use std::time::UNIX_EPOCH;
 use crate::harness::{Cluster, Redis, Reply, eventually, http_get};
 
 /// Starts node 1 with a clock that is ahead until the returned file is removed.
-fn start_ahead(cluster: &mut Cluster) -> PathBuf {
+pub fn start_ahead(cluster: &mut Cluster) -> PathBuf {
     let [library, switch] =
         ["clock.so", "ahead"].map(|name| cluster.data_dir().with_file_name(name));
     let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/wall_clock.c");

@@ -70,6 +70,8 @@ pub enum KvClientError {
 /// ```
 pub struct KvClient {
     timeout: Duration,
+    /// What the otherwise random client ids of its sessions begin with.
+    id_prefix: &'static [u8],
     /// Locked for a whole operation: a session has one request in flight.
     state: Mutex<State>,
 }
@@ -98,12 +100,19 @@ impl KvClient {
     /// [`KvClientError::Rpc`] if the RPC layer rejects the settings.
     pub fn new(config: &ClusterConfig) -> Result<Self, KvClientError> {
         let state = State { router: Router::new(config)?, session: None };
-        Ok(Self { timeout: TIMEOUT_DEFAULT, state: Mutex::new(state) })
+        Ok(Self { timeout: TIMEOUT_DEFAULT, id_prefix: &[], state: Mutex::new(state) })
     }
 
     /// Sets the timeout of each operation.
     pub fn with_timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
+        self
+    }
+
+    /// Makes the audit log count its writes as those of an import.
+    #[doc(hidden)]
+    pub fn for_import(mut self) -> Self {
+        self.id_prefix = crate::execute::IMPORT_ID_PREFIX;
         self
     }
 
@@ -238,6 +247,7 @@ impl KvClient {
     fn open_session(&self, router: &mut Router) -> Result<Session, KvClientError> {
         let mut random = [0; 16];
         getrandom::fill(&mut random).map_err(|error| KvClientError::Random(error.to_string()))?;
+        random[..self.id_prefix.len()].copy_from_slice(self.id_prefix);
         let client_id = u128::from_be_bytes(random).max(1);
         let mut request = Request::of(Some((client_id, 1)), Vec::new());
         router.execute(&mut request, self.timeout)?;

@@ -141,6 +141,8 @@ pub struct Writer<'a> {
     pub(crate) may_cross: bool,
     /// What a script has met. It was undone, with its transaction.
     pub(crate) obstacle: Option<Obstacle>,
+    /// The flushes of scripts, with their databases. `Some` while a transaction may be undone.
+    pub(crate) held_flushes: Option<Vec<(u8, Call)>>,
     /// `Some` outside the log, where nothing may change.
     pub(crate) unlogged: Option<Unlogged>,
 
@@ -172,6 +174,7 @@ impl<'a> Writer<'a> {
             has_failed_trial: false,
             may_cross: false,
             obstacle: None,
+            held_flushes: None,
             unlogged: None,
             seal: None,
         }

@@ -35,6 +35,9 @@ pub trait ScriptObserver: Sync {
     fn refused(&self, spec: Option<&Spec>, error: &Frame);
     /// Precedes [`Self::refused`] if the user lacks a permission.
     fn denied(&self, caller: &Caller, denial: &Denial);
+    /// Follows [`Self::denied`], with the call and its database.
+    #[doc(hidden)]
+    fn denied_call(&self, _caller: &Caller, _database: u8, _call: &Call) {}
     /// The user's limit on memory has refused a command, also one outside a script.
     fn exceeded_quota(&self, caller: &Caller);
     /// Follows a script that has used more than one slot of whole databases.
@@ -48,11 +51,27 @@ pub trait ScriptObserver: Sync {
 #[doc(hidden)]
 pub struct ScriptFlush<'a> {
     pub caller: Option<&'a Caller>,
-    pub now_ms: u64,
+    pub unix_ms: u64,
     pub database: u8,
     pub call: &'a Call,
     /// The script has run on a stage, so its transaction may still fail.
     pub is_draft: bool,
+}
+
+impl Writer<'_> {
+    /// Passes flushes to the observer, unless a transaction holds them until its end.
+    #[cold]
+    pub(super) fn report_flushes(&mut self, flushes: Vec<(u8, Call)>, is_draft: bool) {
+        if let Some(held) = &mut self.held_flushes {
+            return held.extend(flushes);
+        }
+        let Some(observer) = self.observer else { return };
+        let caller = self.client.map(|client| client.caller);
+        let unix_ms = self.store.to_unix_ms(self.now_ms);
+        for &(database, ref call) in &flushes {
+            observer.flushed(&ScriptFlush { caller, unix_ms, database, call, is_draft });
+        }
+    }
 }
 
 /// How many elements a script is charged for a command, beyond those in its arguments and its
@@ -166,20 +185,13 @@ impl<'a, 'b, 'd> StoreHost<'a, 'b, 'd> {
             {
                 observer.crossed(&self.footprint);
             }
-            self.report_flushes();
+            if !self.flushes.is_empty() {
+                self.db.report_flushes(self.flushes, self.drafts.is_some());
+            }
             return None;
         };
         self.roll_back();
         Some(reply)
-    }
-
-    fn report_flushes(&self) {
-        let Some(observer) = self.db.observer else { return };
-        for &(database, ref call) in &self.flushes {
-            let caller = self.db.client.map(|client| client.caller);
-            let (now_ms, is_draft) = (self.db.now_ms, self.drafts.is_some());
-            observer.flushed(&ScriptFlush { caller, now_ms, database, call, is_draft });
-        }
     }
 
     /// Ends the script before a call that its partition cannot run.
@@ -295,6 +307,7 @@ impl<'a, 'b, 'd> StoreHost<'a, 'b, 'd> {
         let Err(denial) = client.user.permit_in(self.edition(), call) else { return Ok(()) };
         if let Some(observer) = self.db.observer {
             observer.denied(client.caller, &denial);
+            observer.denied_call(client.caller, self.db.store.selected_index() as u8, call);
         }
         Err(denial.reply_to_script(&client.user.name, self.edition()))
     }

@@ -222,6 +222,7 @@ pub(super) fn run(db: &mut Writer, call: &Call) -> Outcome {
     let may_be_undone = db.may_cross && !db.store.placement.has_everything();
     if may_be_undone {
         db.store.begin();
+        db.held_flushes = Some(Vec::new());
     }
     let mut replies = Vec::with_capacity(call.inner.len());
     for inner in paced(&call.inner) {
@@ -237,6 +238,11 @@ pub(super) fn run(db: &mut Writer, call: &Call) -> Outcome {
             db.store.roll_back();
         }
         db.store.commit();
+        if let Some(flushes) = db.held_flushes.take().filter(|held| !held.is_empty())
+            && db.obstacle.is_none()
+        {
+            db.report_flushes(flushes, false);
+        }
     }
     db.store.select(selected);
     db.trial_steps = trial_steps;

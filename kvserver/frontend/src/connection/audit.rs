@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 use std::slice;
 
 use bytes::Bytes;
-use squall_kvserver_core::command::{Call, Local, flag};
+use squall_kvserver_core::command::prelude::is;
+use squall_kvserver_core::command::{Batch, Call, Local, flag};
 use squall_kvserver_core::host::paced;
 use squall_resp::Frame;
 
@@ -18,8 +19,11 @@ use crate::shared::audit::{Actor, AuditLog, Event, Line, Outcome, Requester, Wit
 /// What the audit log knows of a connection.
 #[derive(Default)]
 pub(super) struct Audited {
-    /// An export repeats its steps for as long as it follows the cluster. The first gets a line.
-    has_exported: bool,
+    /// An export repeats its steps for as long as it follows the cluster. Only the first transfer
+    /// gets lines, and one after a failure or a change of the user. This is the user of the last.
+    exporter: Option<Bytes>,
+    /// The errors with which the node itself has failed calls of the running pipeline.
+    failures: Vec<Frame>,
     has_sent_scripts: bool,
     /// What the line of the running command shows in its place.
     shown_call: Option<Box<Call>>,
@@ -36,8 +40,47 @@ impl Connection<'_> {
 
     #[inline(never)]
     fn announce(&mut self, audit: &AuditLog, calls: &[Call]) {
+        self.audited.failures.clear();
         self.audited.has_sent_scripts |= calls.iter().any(|call| call.has(flag::LUA));
         self.as_requester(|requester| audit.announce_flushes(requester, calls));
+    }
+
+    /// Precedes the transfer of an export. `rest` are the arguments that its line shows.
+    pub fn audit_export(&self, name: &'static str, rest: &[Bytes]) {
+        if let Some(audit) = &self.front.shared.audit {
+            self.as_requester(|requester| audit.announce_export(requester, &Call::of(name, rest)));
+        }
+    }
+
+    /// Precedes the transfer of a step of `EXPORT`.
+    pub fn audit_export_step(&self, step: &'static str) {
+        if !self.continues_export() {
+            self.audit_export("export", &[step.into()]);
+        }
+    }
+
+    fn continues_export(&self) -> bool {
+        self.audited.exporter.as_ref() == Some(&self.identity.user.name)
+    }
+
+    /// Notes that `error` comes from the node, and not from a script.
+    #[cold]
+    pub(super) fn audit_failure(&mut self, error: &Frame) {
+        if self.front.shared.audit.is_some() && !self.audited.failures.contains(error) {
+            self.audited.failures.push(error.clone());
+        }
+    }
+
+    /// Follows a write, and precedes its replies. A script's flush gets its line only when this
+    /// node applies the entry, which a follower does after the leader's response.
+    #[inline]
+    pub(super) fn audit_scripts(&self, write: &Batch) {
+        if let Some(audit) = &self.front.shared.audit
+            && write.has(flag::LUA)
+        {
+            self.front.cluster.executor.catch_up();
+            audit.write_script_flushes();
+        }
     }
 
     /// Follows calls that have ended, and precedes their replies.
@@ -52,10 +95,11 @@ impl Connection<'_> {
     fn add_calls(&mut self, audit: &AuditLog, calls: &[Call], replies: &[Frame]) {
         if let ([call], [reply]) = (calls, replies)
             && call.spec.is(Local::Export)
-            && !reply.is_error()
-            && std::mem::replace(&mut self.audited.has_exported, true)
         {
-            return;
+            if !reply.is_error() && (self.continues_export() || is(&call.args[1], "GROUPS")) {
+                return;
+            }
+            self.audited.exporter = (!reply.is_error()).then(|| self.identity.user.name.clone());
         }
         let shown = self.audited.shown_call.take();
         let calls = shown.as_deref().map_or(calls, slice::from_ref);
@@ -146,6 +190,7 @@ impl Connection<'_> {
             logs_writes: false,
             database: self.database,
             within: is_in_transaction.then_some(Within::Transaction),
+            failures: &self.audited.failures,
         });
     }
 }

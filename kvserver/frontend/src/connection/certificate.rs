@@ -43,14 +43,22 @@ impl Connection<'_> {
         }
         let Some(name) = self.certified_user() else {
             self.certificate_names = Box::default();
-            access.log_refused_certificate(&self.client, &last_name);
-            self.audit_certificate(&last_name, Outcome::Refused("NOUSER".into()));
+            // `kvctl` presents a node's certificate, and then logs in with a password.
+            if !self.has_node_certificate() {
+                access.log_refused_certificate(&self.client, &last_name);
+                self.audit_certificate(&last_name, Outcome::Refused("NOUSER".into()));
+            }
             _ = self.log_in(DEFAULT_USER, Proof::Nothing);
             return Ok(());
         };
         let result = self.log_in(&name, Proof::Certificate);
         self.audit_certificate(&name, result.as_ref().map_or_else(Outcome::of, |()| Outcome::Ok));
         result
+    }
+
+    fn has_node_certificate(&self) -> bool {
+        let encrypted = self.client.stream.as_ref().zip(self.front.options().tls.as_ref());
+        encrypted.is_some_and(|(stream, tls)| stream.has_node_certificate(tls))
     }
 
     fn certified_user(&self) -> Option<Vec<u8>> {

@@ -52,7 +52,7 @@ impl Connection<'_> {
     fn select_from_rest(&mut self, pipeline: &mut [Unanswered]) -> Vec<Selected> {
         let open = Vec::from_iter((0..pipeline.len()).filter(|at| pipeline[*at].reply.is_none()));
         let calls = Vec::from_iter(open.iter().filter_map(|at| pipeline[*at].call.take()));
-        let refusal = self.confirm_access(&calls).err();
+        let refusal = self.confirm_access(&calls).inspect_err(|it| self.audit_failure(it)).err();
         let mut next = match self.front.cluster.routing.divide(self.database, &calls) {
             _ if refusal.is_some() => Vec::new(),
             Division::Whole(route) => {

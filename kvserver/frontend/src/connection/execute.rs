@@ -174,7 +174,11 @@ impl Connection<'_> {
             Err(BatchError::Cluster(error @ BackendError::DiskFull(_))) => {
                 self.execute_despite_shortage(&part.batch, Shortage::Disk, error)
             }
-            Err(error) => BatchOutcome::complete(vec![error.into(); part.batch.calls.len()]),
+            Err(error) => {
+                let error = error.into();
+                self.audit_failure(&error);
+                BatchOutcome::complete(vec![error; part.batch.calls.len()])
+            }
         }
     }
 

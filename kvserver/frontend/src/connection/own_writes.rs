@@ -33,6 +33,7 @@ impl Connection<'_> {
         }
         if write.has(flag::LUA | flag::PUBSUB) {
             self.has_logged_messages = true;
+            self.audit_scripts(write);
             if self.front.shared.is_monitored() {
                 // Each node shows the commands of a script when it applies them.
                 self.wait_for_nodes([BroadcastRequest::CountMonitors]);

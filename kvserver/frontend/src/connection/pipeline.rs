@@ -112,6 +112,7 @@ impl Connection<'_> {
         self.audit_start(&calls);
         while !calls.is_empty() && !self.has_left {
             if let Err(error) = self.confirm_access(&calls) {
+                self.audit_failure(&error);
                 return self.reply_to(&calls, vec![error; calls.len()]);
             }
             let route = match self.front.cluster.routing.divide(self.database, &calls) {

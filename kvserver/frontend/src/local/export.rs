@@ -95,7 +95,7 @@ fn changes(connection: &mut Connection) -> Parsed<ExportView> {
         "COMPACTED the cluster has corrected its clock, which moves all expiries"
     );
     let old = connection.copying().sent.take();
-    send(connection, |out| view.write_changes(old.as_ref(), out))?;
+    send(connection, "CHANGES", |out| view.write_changes(old.as_ref(), out))?;
     Ok(view)
 }
 
@@ -113,7 +113,7 @@ fn resume(connection: &mut Connection, seen: &BTreeMap<GroupId, u64>) -> Parsed<
     }
     let keys = keys.iter().enumerate();
     let keys = keys.flat_map(|(database, keys)| keys.iter().map(move |key| (database, &key[..])));
-    send(connection, |out| view.write_keys(keys, out))?;
+    send(connection, "RESUME", |out| view.write_keys(keys, out))?;
     Ok(view)
 }
 
@@ -121,7 +121,7 @@ fn checks(connection: &mut Connection) -> Parsed<ExportView> {
     let copying = connection.copying();
     let view = copying.sent.take().ok_or(Frame::error("ERR EXPORT CHECKS needs EXPORT CHANGES"))?;
     let old = copying.checked.replace(view.clone());
-    send(connection, |out| view.write_checks(old.as_ref(), out))?;
+    send(connection, "CHECKS", |out| view.write_checks(old.as_ref(), out))?;
     Ok(view)
 }
 
@@ -152,7 +152,12 @@ fn changed_keys(
 }
 
 /// Sends the arrays that `produce` makes.
-fn send(connection: &mut Connection, produce: impl FnOnce(Output) -> io::Result<()>) -> Parsed<()> {
+fn send(
+    connection: &mut Connection,
+    step: &'static str,
+    produce: impl FnOnce(Output) -> io::Result<()>,
+) -> Parsed<()> {
+    connection.audit_export_step(step);
     let out = &mut io::BufWriter::new(connection.paced_writer());
     let sent = produce(&mut |words| {
         write!(out, "*{}\r\n", words.len())?;

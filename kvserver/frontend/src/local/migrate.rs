@@ -92,6 +92,7 @@ enum Copied {
 pub fn migrate(connection: &mut Connection, args: &[Bytes]) -> Outcome {
     let mut migration = Migration { request: Request::parse(args)?, target: None };
     connection.confirm_access(&[Call::find(args.to_vec())?])?;
+    connection.audit_export("migrate", &args[1..]);
     let received = connection.session.received;
     let mut seen = BTreeSet::new();
     let mut deletions = Vec::new();

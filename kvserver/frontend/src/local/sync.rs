@@ -67,7 +67,9 @@ pub fn sync(connection: &mut Connection) -> Outcome {
         false => current_view(connection)?,
     };
     let client = connection.client.identity();
-    match send_file(connection, &view) {
+    connection.audit_export("sync", &[]);
+    let sent = send_file(connection, &view);
+    match &sent {
         Ok(bytes) => log::info!("sent an RDB file of {bytes} bytes to {client}"),
         Err(error) => log::info!("{client} has not received its whole RDB file: {error}"),
     }
@@ -75,7 +77,8 @@ pub fn sync(connection: &mut Connection) -> Outcome {
     connection.session.received = Instant::now();
     connection.replies = Replies::Off;
     connection.is_closing = true;
-    Ok(Frame::OK)
+    // Only the statistics and the audit log get this reply.
+    sent.map(|_| Frame::OK).map_err(|error| error!("ERR the transfer has failed: {error}"))
 }
 
 /// Without a mark it encodes the file twice. `redis-cli` cuts a longer old file only after a mark.
@@ -92,14 +95,15 @@ fn send_file(connection: &mut Connection, view: &ExportView) -> io::Result<u64> 
         let mut counted = Counted { out, bytes: 0 };
         view.write_rdb(content, newer, &mut counted)?;
         let bytes = counted.bytes;
-        return out.write_all(mark.as_bytes()).map(|()| bytes);
+        out.write_all(mark.as_bytes())?;
+        return out.flush().map(|()| bytes);
     }
     let mut meter = Meter { client: out, bytes: 0, signalled_at: Instant::now() };
     view.write_rdb(content, newer, &mut meter)?;
     let bytes = meter.bytes;
     write!(out, "${bytes}\r\n")?;
     view.write_rdb(content, newer, out)?;
-    Ok(bytes)
+    out.flush().map(|()| bytes)
 }
 
 struct Counted<'a> {

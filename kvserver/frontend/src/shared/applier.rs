@@ -185,8 +185,11 @@ impl ScriptObserver for ApplyObserver {
         if let Some(client) = self.local_client(caller) {
             self.shared.access.log_denial(&client, &caller.user, denial, DenialContext::Lua);
         }
+    }
+
+    fn denied_call(&self, caller: &Caller, database: u8, call: &Call) {
         if let (Some(audit), Some(_)) = (&self.shared.audit, self.local_client_id(caller)) {
-            audit.add_script_denial(self.actor_of(caller, audit), denial);
+            audit.add_script_denial(self.actor_of(caller, audit), database, call);
         }
     }
 

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use squall_api::ArchiveRequest;
 use squall_api::partitions::{Operation, OperationResponse, PartitionsRequest, RecoveryRequest};
-use squall_client::execute::ExecuteFailure;
+use squall_client::execute::{ExecuteFailure, IMPORT_ID_PREFIX};
 use squall_kvserver_core::command::{Call, flag};
 use squall_kvserver_frontend::audit::{
     Actor, Entrance, Event, Line, Outcome, Requester, printable,
@@ -25,7 +25,7 @@ use squall_rpc::proto::kv::{BackupRequest, MembersRequest, MembersResponse};
 use squall_rpc::{ConnectionEvent, Method, Status, proto};
 
 use super::backups::NEW_BACKUP;
-use crate::node::request::ExecuteResult;
+use crate::node::request::{self, ExecuteResult};
 
 pub(super) struct RpcAudit {
     front_state: Arc<SharedState>,
@@ -36,8 +36,6 @@ pub(super) struct RpcAudit {
 #[derive(Default)]
 struct Client {
     name: Option<Vec<u8>>,
-    /// It has sent a step of an import, so its writes are the import's data.
-    is_importing: bool,
     /// The commands of its exports that take many requests. The first of each gets a line.
     exports: BTreeSet<&'static str>,
 }
@@ -86,38 +84,57 @@ impl RpcAudit {
     pub fn execute(
         &self,
         peer: SocketAddr,
-        calls: &[Call],
+        request: &request::Request,
         takes: bool,
         execute: impl FnOnce() -> ExecuteResult,
     ) -> ExecuteResult {
         let Some(audit) = &self.front_state.audit else { return execute() };
-        let is_import = self.clients.lock().get_mut(&peer).is_some_and(|client| {
-            client.is_importing |= calls.iter().any(|call| call.spec.has(flag::IMPORT));
-            client.is_importing
-        });
+        let calls = &request.batch.calls;
+        let is_import = request.batch.has(flag::IMPORT)
+            || request
+                .session
+                .is_some_and(|(id, _)| id.to_be_bytes().starts_with(IMPORT_ID_PREFIX));
         let actor = &|| self.actor(peer);
-        let requester =
-            &Requester { user: None, actor, logs_writes: !is_import, database: 0, within: None };
+        let requester = &Requester {
+            user: None,
+            actor,
+            logs_writes: !is_import,
+            database: 0,
+            within: None,
+            failures: &[],
+        };
         if takes {
             audit.announce_flushes(requester, calls);
         }
         let result = execute();
-        let failure: Vec<Frame>;
+        let mut failures: Vec<Frame> = Vec::new();
         let replies = match &result {
             Ok(executed) => &executed.outcome.replies,
             Err(ExecuteFailure::NotLeader { .. }) if !takes => return result,
             Err(error) => {
-                failure = vec![BackendError::from(error.clone()).into(); calls.len()];
-                &failure
+                failures.resize(calls.len(), BackendError::from(error.clone()).into());
+                &failures
             }
         };
-        audit.add_calls(requester, calls.iter().zip(replies));
+        audit
+            .add_calls(&Requester { failures: &failures, ..*requester }, calls.iter().zip(replies));
         let is_data = |call: &&Call| call.spec.has(flag::WRITE) && !call.spec.has(flag::IMPORT);
         if is_import && let count @ 1.. = calls.iter().filter(is_data).count() as u64 {
-            let outcome = replies.iter().find(|it| it.is_error()).map_or(Outcome::Ok, Outcome::of);
+            let failed = calls.iter().zip(replies).find(|(_, reply)| reply.is_error());
+            let outcome = failed
+                .map_or(Outcome::Ok, |(call, reply)| Outcome::of_call(call, reply, &failures));
             audit.add(Line { count: Some(count), ..Line::new(Event::Import, actor(), outcome) });
         }
         result
+    }
+
+    /// Precedes the replies to any commands, also those of another node's client: that node may
+    /// lack the partition, and then has no line for the flush of a script.
+    #[inline]
+    pub fn write_script_flushes(&self) {
+        if let Some(audit) = &self.front_state.audit {
+            audit.write_script_flushes();
+        }
     }
 
     /// Has `serve` serve any other request of a client.

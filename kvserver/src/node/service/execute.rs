@@ -89,10 +89,16 @@ impl ExecuteService {
         let execute = || self.execute(replica, context, &request);
         let result = if self.audit.is_on() && context.peer.node_id == 0 {
             let takes = self.dispatcher.routes_clients() || replica.shared.is_leader();
-            self.audit.execute(context.peer.addr, &request.batch.calls, takes, execute)
+            let result = self.audit.execute(context.peer.addr, &request, takes, execute);
+            if result.is_ok() && request.batch.has(flag::LUA) {
+                // A script's flush gets its line when this node applies the entry.
+                self.dispatcher.table.handles().for_each(|handle| handle.catch_up());
+            }
+            result
         } else {
             execute()
         };
+        self.audit.write_script_flushes();
         Ok(self.encode_response(result, &request.batch, method))
     }
 
@@ -110,6 +116,7 @@ impl ExecuteService {
         };
         let writes: Vec<Write> = requests.into_iter().map(decode).collect::<Result<_, Status>>()?;
         let results = replica.leader.write_forwarded(&writes);
+        self.audit.write_script_flushes();
 
         let mut bundle = BundleResponse::default();
         let mut bytes_left = BUNDLE_RESPONSE_BYTES_MAX;

@@ -81,6 +81,36 @@ fn flood_of_refusals_is_counted() {
 }
 
 #[test]
+fn floods_of_logins_and_of_harmless_commands_are_counted_apart() {
+    let mut cluster = Cluster::single_node(&[ON]);
+    let mut redis = cluster.redis(1);
+    redis.run("ACL SETUSER bob on >sesame +@scripting");
+    for command in ["AUTH bob sesame", "AUTH bob wrong", "SCRIPT FLUSH", "SCRIPT KILL"] {
+        redis.run(&[command; 130].join(";"));
+    }
+    assert!(cluster.stop_node(1).success());
+    for (event, outcome) in
+        [("login", "ok"), ("login", "refused"), ("admin", "ok"), ("admin", "failed")]
+    {
+        let written = json!({ "event": event, "user": "bob", "outcome": outcome });
+        assert_eq!(matching(&cluster, 1, &written).len(), 100, "{written}");
+        let details = json!({ "succeeded": outcome == "ok" });
+        let summary = json!({ "event": event, "outcome": "omitted", "details": details });
+        assert_eq!(expect(&cluster, 1, summary)["count"], 30);
+    }
+}
+
+#[test]
+fn start_removes_a_torn_line() {
+    let mut cluster = Cluster::single_node(&[ON]);
+    cluster.kill_node(1);
+    let whole = fs::read_to_string(path(&cluster, 1)).unwrap();
+    fs::write(path(&cluster, 1), format!("{whole}{{\"keys\":[\"{}", "k".repeat(10_000))).unwrap();
+    cluster.start_all();
+    assert_eq!(matching(&cluster, 1, &json!({ "event": "start" })).len(), 2);
+}
+
+#[test]
 fn wrong_settings_name_line_cause_and_remedy() {
     let cluster = Cluster::prepare_to_grow(1, 1, &[]);
     for (settings, message) in [

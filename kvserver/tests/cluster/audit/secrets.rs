@@ -12,6 +12,7 @@ fn passwords_stay_out_even_with_all_commands_and_values() {
     let cluster = Cluster::single_node(&[ON, "audit_users=*", "audit_keys=*", "audit_values=yes"]);
     let hash = "5ec2e7".repeat(11)[..64].to_owned();
     let mut redis = cluster.redis(1);
+    let migrate = format!("MIGRATE 127.0.0.1 {} \"\" 0 1000", cluster.ports[0].redis);
     for command in [
         &format!("ACL SETUSER ann on >secret1 #{hash} ~shop:* +get"),
         &format!("ACL SETUSER ann <secret1 !{hash}"),
@@ -33,6 +34,8 @@ fn passwords_stay_out_even_with_all_commands_and_values() {
         "CONFIG SET masterauth secret17",
         "COMMAND GETKEYS MIGRATE host 1 key 0 1 AUTH secret18",
         &format!("MIGRATE 127.0.0.1 {} absent 0 1 AUTH2 ann secret19", cluster.ports[0].redis),
+        &format!("{migrate} KEYS absent AUTH secret29"),
+        &format!("{migrate} KEYS absent AUTH ann secret30"),
         "MULTI;ACL SETUSER ann >secret20;CONFIG SET requirepas secret21;EXEC",
         "ACL SETUSER former;ACL DELUSER former secret28",
         "SET shown value",

@@ -12,5 +12,6 @@ mod tests;
 
 pub use self::denial::Denial;
 pub(crate) use self::needs::Needs;
+pub use self::needs::reads_prefix;
 pub use self::rules::{decode_users, describe_user, join_selectors, set_user};
 pub(crate) use self::rules::{find_commands, set_user_at};

@@ -95,6 +95,23 @@ pub(super) fn for_each_need(call: &Call, check: &mut Check) -> Result<(), Denial
     }
 }
 
+/// Whether a call may read the values of keys that it does not name, and `matches` accepts what
+/// their names begin with.
+#[doc(hidden)]
+pub fn reads_prefix(call: &Call, matches: &dyn Fn(&[u8]) -> bool) -> bool {
+    let needs = call.spec.action.acl;
+    let mut stop_at_match = |need: Need| {
+        let prefix = match need {
+            Need::Prefix(prefix) => prefix,
+            Need::Key(key, _) if needs == Needs::ChangeFilter => key,
+            Need::SortOption(_) => b"",
+            _ => return Ok(()),
+        };
+        if matches(prefix) { Err(need.denial()) } else { Ok(()) }
+    };
+    needs != Needs::Keys && for_each_need(call, &mut stop_at_match).is_err()
+}
+
 fn check_keys(call: &Call, keys: &KeySpec, check: &mut Check) -> Result<(), Denial> {
     let args = &call.args[..];
     let access = key_access(call, keys);

@@ -3,11 +3,12 @@
 //! A password can be anywhere in a mistyped command. So an operator's command shows its arguments
 //! only after the node has accepted them, and any other command of the connection shows none.
 
+use std::slice;
 use std::time::{Duration, UNIX_EPOCH};
 
-use squall_kvserver_core::command::acl::Denial;
+use squall_kvserver_core::command::acl::reads_prefix;
 use squall_kvserver_core::command::prelude::{database_index, glob, is};
-use squall_kvserver_core::command::{Call, Local, Reach, ScriptFlush, flag};
+use squall_kvserver_core::command::{Call, Local, Reach, ScriptFlush, flag, migrate};
 use squall_kvserver_core::host::paced;
 use squall_kvserver_core::store::DATABASES;
 use squall_resp::Frame;
@@ -33,6 +34,8 @@ pub struct Requester<'a> {
     /// The database of the first call.
     pub database: u8,
     pub within: Option<Within>,
+    /// The error replies that are known to come from the node; see [`Outcome::of_call`].
+    pub failures: &'a [Frame],
 }
 
 /// Returns the event of a call that gets a line whichever user sends it.
@@ -46,8 +49,10 @@ fn event_of(call: &Call) -> Option<Event> {
         "bgrewriteaof" | "bgsave" | "client|kill" | "client|pause" | "client|unblock"
         | "client|unpause" | "commandlog|reset" | "config|resetstat" | "debug|populate"
         | "failover" | "function|delete" | "function|flush" | "function|kill" | "function|load"
-        | "function|restore" | "monitor" | "replicaof" | "save" | "script|flush"
-        | "script|kill" | "shutdown" | "slaveof" | "slowlog|reset" => Event::Admin,
+        | "function|restore" | "hotkeys|reset" | "latency|reset" | "monitor" | "replicaof"
+        | "save" | "script|flush" | "script|kill" | "shutdown" | "slaveof" | "slowlog|reset" => {
+            Event::Admin
+        }
         _ => return None,
     })
 }
@@ -76,6 +81,13 @@ impl AuditLog {
         }
     }
 
+    /// Adds the line of an export that is about to send data. The transfer may stall, and this node
+    /// may crash before its end.
+    pub(crate) fn announce_export(&self, requester: &Requester, call: &Call) {
+        let line = Line::new(Event::Export, (requester.actor)(), Outcome::Started);
+        self.add(self.with_call(line, requester.database, call));
+    }
+
     /// Adds the lines of the calls of a transaction that has ended with `reply`.
     pub(crate) fn add_transaction(
         &self,
@@ -91,10 +103,11 @@ impl AuditLog {
                 let kept = each.zip(replies).filter(|((at, _), _)| !is_omitted(*at));
                 self.add_calls(requester, kept.map(|((_, call), reply)| (call, reply)));
             }
-            Frame::Error(_) => self.add_calls(requester, each.map(|(_, call)| (call, reply))),
             _ => {
                 let aborted = Frame::error("EXECABORT a watched key has changed");
-                self.add_calls(requester, each.map(|(_, call)| (call, &aborted)));
+                let failure = if reply.is_error() { reply } else { &aborted };
+                let requester = &Requester { failures: slice::from_ref(failure), ..*requester };
+                self.add_calls(requester, each.map(|(_, call)| (call, failure)));
             }
         }
     }
@@ -120,16 +133,17 @@ impl AuditLog {
             if call.spec.action.reach == Reach::Select {
                 database = call.args.last().and_then(|index| index_of(index)).unwrap_or(database);
             }
+            let outcome_of = |reply| Outcome::of_call(call, reply, requester.failures);
             let (event, outcome) = match (event_of(call), reply) {
                 (Some(Event::Flush), None) => (Event::Flush, Outcome::Started),
-                (Some(event), Some(reply)) => (event, Outcome::of(reply)),
+                (Some(event), Some(reply)) => (event, outcome_of(reply)),
                 // Logins have their own lines.
                 _ if call.spec.has(flag::NO_AUTH) => continue,
                 (None, Some(reply)) if is_chosen || self.has_chosen_key(call) => {
-                    (Event::Command, Outcome::of(reply))
+                    (Event::Command, outcome_of(reply))
                 }
                 (None, Some(reply)) if requester.logs_writes && writes(call) => {
-                    (Event::Write, Outcome::of(reply))
+                    (Event::Write, outcome_of(reply))
                 }
                 _ => continue,
             };
@@ -140,7 +154,9 @@ impl AuditLog {
 
     fn has_chosen_key(&self, call: &Call) -> bool {
         let patterns = &self.settings.keys;
-        !patterns.is_empty() && paced(call.keys()).any(|key| matches(patterns, key))
+        !patterns.is_empty()
+            && (paced(call.keys()).any(|key| matches(patterns, key))
+                || reads_prefix(call, &|prefix| patterns.iter().any(|it| may_begin(it, prefix))))
     }
 
     /// Adds the line of a call that was not admitted.
@@ -151,39 +167,37 @@ impl AuditLog {
     }
 
     /// Adds the line of a script's call that the user may not make. It does not wait.
-    pub(in crate::shared) fn add_script_denial(&self, actor: Actor, denial: &Denial) {
-        let mut line = Line::new(Event::Refusal, actor, Outcome::Refused("NOPERM".into()));
-        match denial {
-            Denial::Command(name) => line.command = Some(name),
-            Denial::Key(key) => line.keys.push(printable(key.as_bytes())),
-            Denial::SortOption(_) | Denial::Channel(_) => {}
-        }
-        self.add_without_wait(Line { within: Some(Within::Script), ..line });
+    pub(in crate::shared) fn add_script_denial(&self, actor: Actor, database: u8, call: &Call) {
+        let line = Line::new(Event::Refusal, actor, Outcome::Refused("NOPERM".into()));
+        let line = Line { within: Some(Within::Script), ..line };
+        self.add_without_wait(self.with_call(line, database, call));
     }
 
-    /// Adds the line of a script's flush, with the time of its entry. It does not wait.
+    /// Adds the line of a script's flush, with the time of its entry. It does not wait; see
+    /// [`Self::write_script_flushes`].
     ///
     /// Every replica adds one, because the client's node may lack the partition, or may crash.
     pub(in crate::shared) fn add_script_flush(&self, flush: &ScriptFlush, actor: Actor) {
-        let time = UNIX_EPOCH + Duration::from_millis(flush.now_ms);
+        let time = UNIX_EPOCH + Duration::from_millis(flush.unix_ms);
         // A start replays entries that have their lines. No client of this run has sent those.
-        if time < self.opened_at && actor.host.is_none() {
+        if actor.host.is_none() && time.elapsed().is_ok_and(|age| age > self.opened_at.elapsed()) {
             return;
         }
         let outcome = if flush.is_draft { Outcome::Started } else { Outcome::Ok };
         let line = Line::new(Event::Flush, actor, outcome);
         let line = Line { time, within: Some(Within::Script), ..line };
         self.add_without_wait(self.with_call(line, flush.database, flush.call));
+        self.note_script_flush();
     }
 
     /// Adds to `line` what it may show of `call`.
     fn with_call(&self, mut line: Line, database: u8, call: &Call) -> Line {
         line.command = Some(call.spec.name);
         // The search for the keys of a malformed `MIGRATE` can find its password.
-        if line.outcome == Outcome::Ok || !call.spec.is(Local::Migrate) {
+        if matches!(line.outcome, Outcome::Ok | Outcome::Started) || !call.spec.is(Local::Migrate) {
             // The chosen keys come first, so that a long list cannot hide them.
             let is_chosen = |key: &&[u8]| matches(&self.settings.keys, key);
-            let keys = || paced(call.keys()).map(|key| &key[..]);
+            let keys = || keys_without_passwords(call);
             let ordered = keys().filter(is_chosen).chain(keys().filter(|key| !is_chosen(key)));
             line.keys = list(ordered, KEYS_BYTES_MAX);
         }
@@ -212,7 +226,7 @@ impl AuditLog {
             (Event::Refusal | Event::Flush, _) => 0,
             _ if has_values && is_data && self.settings.has_values => ALL,
             _ if has_values => 0,
-            (_, Outcome::Ok) => ALL,
+            (_, Outcome::Ok | Outcome::Started) => ALL,
             // The name of the user or the setting.
             (_, Outcome::Uncertain) => 1,
             _ => 0,
@@ -222,6 +236,14 @@ impl AuditLog {
 
 /// Unlike `MONITOR`, this keeps the rules of a user. A rule may stand in place of the name, too.
 fn without_passwords(call: &Call) -> Box<dyn Iterator<Item = &[u8]> + '_> {
+    if call.spec.is(Local::Migrate) {
+        // An `AUTH` after `KEYS` counts as a key, and so do its arguments.
+        let keys = migrate::key_positions(&call.args);
+        let mut listed = paced(keys).filter(|at| *at != migrate::KEY);
+        let secret = listed.find(|at| migrate::is_secret(&call.args, *at)).unwrap_or(usize::MAX);
+        let hide = move |(at, argument)| if at < secret { argument } else { REDACTED };
+        return Box::new(redacted(call).enumerate().map(hide));
+    }
     if event_of(call) != Some(Event::Users) {
         return Box::new(redacted(call));
     }
@@ -229,6 +251,14 @@ fn without_passwords(call: &Call) -> Box<dyn Iterator<Item = &[u8]> + '_> {
         [b'>' | b'<' | b'#' | b'!', ..] => REDACTED,
         _ => &rule[..],
     }))
+}
+
+fn keys_without_passwords(call: &Call) -> Box<dyn Iterator<Item = &[u8]> + '_> {
+    if call.spec.is(Local::Migrate) {
+        let keys = migrate::key_positions(&call.args);
+        return Box::new(paced(without_passwords(call).take(keys.end).skip(keys.start)));
+    }
+    Box::new(paced(call.keys()).map(|key| &key[..]))
 }
 
 fn writes(call: &Call) -> bool {
@@ -241,6 +271,12 @@ fn index_of(argument: &[u8]) -> Option<u8> {
 
 fn matches(patterns: &[String], name: &[u8]) -> bool {
     patterns.iter().any(|pattern| pattern == "*" || glob::matches(pattern.as_bytes(), name))
+}
+
+/// Whether a key that matches `pattern` may begin with `prefix`, judged by the literal start.
+fn may_begin(pattern: &str, prefix: &[u8]) -> bool {
+    let literal = pattern.bytes().take_while(|byte| !b"*?[\\".contains(byte));
+    literal.zip(prefix).all(|(own, other)| own == *other)
 }
 
 /// Returns the first items up to about `bytes_max`, and then the number of the others.

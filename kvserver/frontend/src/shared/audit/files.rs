@@ -36,19 +36,16 @@ impl Files {
     pub fn open(&self) -> io::Result<(File, u64)> {
         DirBuilder::new().recursive(true).mode(DIR_MODE).create(self.dir())?;
         let mut options = File::options();
-        let mut file =
-            options.read(true).append(true).create(true).mode(FILE_MODE).open(&self.path)?;
+        let file = options.read(true).append(true).create(true).mode(FILE_MODE).open(&self.path)?;
         let size = file.metadata()?.len();
-        let mut last = [b'\n'];
-        if size > 0 {
-            file.read_exact_at(&mut last, size - 1)?;
+        let whole_bytes = end_of_last_line(&file, size)?;
+        if whole_bytes < size {
+            // A parser would stop at the torn line, and miss all later ones.
+            file.set_len(whole_bytes)?;
+            let (path, bytes) = (self.path.display(), size - whole_bytes);
+            log::warn!("removed a torn line of {bytes} bytes from the audit log {path}");
         }
-        if last == [b'\n'] {
-            return Ok((file, size));
-        }
-        // A crash has torn the last line, which must not damage the next one.
-        file.write_all(b"\n")?;
-        Ok((file, size + 1))
+        Ok((file, whole_bytes))
     }
 
     /// Appends and syncs the first lines that fit into the current file, or else begins a new one.
@@ -85,6 +82,21 @@ impl Files {
     }
 }
 
+/// Returns the position after the last line end before `end`; 0 without one.
+fn end_of_last_line(file: &File, mut end: u64) -> io::Result<u64> {
+    let mut buffer = [0; 512];
+    while end > 0 {
+        let start = end.saturating_sub(buffer.len() as u64);
+        let piece = &mut buffer[..(end - start) as usize];
+        file.read_exact_at(piece, start)?;
+        if let Some(at) = memchr::memrchr(b'\n', piece) {
+            return Ok(start + at as u64 + 1);
+        }
+        end = start;
+    }
+    Ok(0)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -106,10 +118,12 @@ mod tests {
     }
 
     #[test]
-    fn torn_line_does_not_damage_the_next() {
+    fn torn_line_is_removed() {
         let dir = tempfile::tempdir().unwrap();
         let files = Files::new(dir.path().join("log"), 100, 3);
         fs::write(files.path(), "a\nto").unwrap();
-        assert_eq!(append_all(&files, b"b\n")[0], "a\nto\nb\n");
+        assert_eq!(append_all(&files, b"b\n")[0], "a\nb\n");
+        fs::write(files.path(), "torn").unwrap();
+        assert_eq!(append_all(&files, b"b\n")[0], "b\n");
     }
 }

@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::SystemTime;
 
 use serde::Serialize;
+use squall_kvserver_core::command::{Call, Local, flag};
 use squall_resp::Frame;
 
 use crate::Port;
@@ -12,7 +13,7 @@ use crate::clients::Client;
 
 /// A longer text of a client is cut.
 pub(super) const TEXT_BYTES_MAX: usize = 1024;
-/// A longer first word of an error is no code. A script can put anything there.
+/// A longer first word of an error is no code.
 const CODE_BYTES_MAX: usize = 16;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -68,11 +69,22 @@ impl Outcome {
         let begins = |start| text.starts_with(start);
         match text.split(' ').next().filter(is_code).unwrap_or("ERR") {
             "UNCERTAIN" => Self::Uncertain,
-            _ if begins("ERR internal error: the command may") => Self::Uncertain,
+            _ if begins("ERR internal error") => Self::Uncertain,
             // Only the reply is lost.
             _ if begins("ERR executed, but") || begins("ERR the command was executed") => Self::Ok,
             code @ ("NOAUTH" | "WRONGPASS" | "NOPERM" | "LIMIT") => Self::Refused(code.into()),
             code => Self::Failed(code.into()),
+        }
+    }
+
+    /// As [`Self::of`], but a script can reply with any error. So its reply counts only if it is
+    /// among the `failures` that the node itself has produced.
+    pub fn of_call(call: &Call, reply: &Frame, failures: &[Frame]) -> Self {
+        match reply {
+            Frame::Error(_) if failures.contains(reply) => Self::of(reply),
+            Frame::Error(_) if call.spec.has(flag::LUA) => Self::Failed("SCRIPT".into()),
+            Frame::Error(_) if call.spec.is(Local::DebugError) => Self::Failed("ERR".into()),
+            _ => Self::of(reply),
         }
     }
 }
@@ -206,8 +218,12 @@ impl Line {
     /// Whether a client could cause so many of its kind that rotation would delete the others.
     pub(super) fn is_throttled(&self) -> bool {
         match self.event {
-            Event::Login => self.outcome != Outcome::Ok,
-            event => matches!(event, Event::Refusal | Event::Import | Event::Write),
+            Event::Login | Event::Refusal | Event::Import | Event::Write => true,
+            // A user of scripts may flush their cache, and try to kill them.
+            Event::Admin => {
+                matches!(self.outcome, Outcome::Failed(_)) || self.command == Some("script|flush")
+            }
+            _ => false,
         }
     }
 

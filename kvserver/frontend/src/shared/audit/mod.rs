@@ -19,9 +19,9 @@ mod throttle;
 use std::collections::VecDeque;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::time::{Instant, SystemTime};
+use std::time::Instant;
 
 use parking_lot::Mutex;
 use squall_client::config::{AuditSettings, ServerSettings};
@@ -51,12 +51,16 @@ pub struct OpenError {
 pub struct AuditLog {
     node: u64,
     settings: AuditSettings,
-    opened_at: SystemTime,
+    /// Monotonic, because the wall clock may be corrected later.
+    opened_at: Instant,
     queue: Mutex<Queue>,
     /// Held across the I/O, and taken before `queue`.
     writer: StdMutex<Writer>,
     /// The last clients that have sent scripts and left. This node may apply those scripts later.
     departed: Mutex<VecDeque<Actor>>,
+    /// How many flushes of scripts have had their lines queued, and how many of those are on disk.
+    queued_flushes: AtomicU64,
+    written_flushes: AtomicU64,
     lines: AtomicU64,
     lost_lines: AtomicU64,
     is_failing: AtomicBool,
@@ -101,10 +105,12 @@ impl AuditLog {
         let log = Self {
             node,
             settings: server.audit.clone(),
-            opened_at: SystemTime::now(),
+            opened_at: Instant::now(),
             queue: Mutex::default(),
             writer: StdMutex::new(Writer { files, unwritten: Vec::new() }),
             departed: Mutex::default(),
+            queued_flushes: AtomicU64::new(0),
+            written_flushes: AtomicU64::new(0),
             lines: AtomicU64::new(0),
             lost_lines: AtomicU64::new(0),
             is_failing: AtomicBool::new(false),
@@ -146,6 +152,22 @@ impl AuditLog {
         queue.bytes.len()
     }
 
+    /// Precedes the replies to scripts. The applier only queues the lines of their flushes, because
+    /// a slow disk must not stop it.
+    ///
+    /// # Blocking
+    /// Until those lines are on disk.
+    pub fn write_script_flushes(&self) {
+        if self.written_flushes.load(Acquire) < self.queued_flushes.load(Acquire) {
+            self.write_unless_failing();
+        }
+    }
+
+    /// Follows the queueing of such a line.
+    fn note_script_flush(&self) {
+        self.queued_flushes.fetch_add(1, Release);
+    }
+
     /// Only [`Self::write`] tries again after a failure, so that requests keep their speed.
     fn write_unless_failing(&self) {
         if !self.is_failing.load(Relaxed) {
@@ -159,10 +181,14 @@ impl AuditLog {
     /// For the disk.
     pub fn write(&self) {
         let mut writer = self.writer.lock();
+        let flushes = self.queued_flushes.load(Acquire);
         let result = self.append(&mut writer).and_then(|()| {
             writer.unwritten = self.take_queued();
             self.append(&mut writer)
         });
+        if result.is_ok() {
+            self.written_flushes.store(flushes, Release);
+        }
         let path = writer.files.path();
         match (self.is_failing.swap(result.is_err(), Relaxed), result) {
             (false, Err(error)) => warn_of_failure(path, &error),

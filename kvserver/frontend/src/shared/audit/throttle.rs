@@ -1,5 +1,5 @@
 //! Limits the lines of one event, host and user, and counts the others. A client without a password
-//! could otherwise make rotation delete the whole log.
+//! or without permissions could otherwise make rotation delete the whole log.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -9,10 +9,17 @@ use super::line::{Actor, Event, Line, Outcome};
 
 const PERIOD: Duration = Duration::from_secs(60);
 const LINES_MAX: u64 = 100;
-/// Further sources share one count for each event.
+/// Further sources share one count for each event and result.
 const SOURCES_MAX: usize = 256;
 
-type Source = (Event, Option<IpAddr>, Option<String>);
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Source {
+    event: Event,
+    /// A flood of failed logins must not hide the one that succeeds, nor the reverse.
+    has_succeeded: bool,
+    host: Option<IpAddr>,
+    user: Option<String>,
+}
 
 #[derive(Default)]
 pub(super) struct Throttle {
@@ -25,9 +32,14 @@ impl Throttle {
     /// Counts a line, and returns whether it is written.
     pub fn admits(&mut self, line: &Line, now: Instant) -> bool {
         self.end.get_or_insert(now + PERIOD);
-        let mut source = (line.event, line.actor.host, line.actor.user.clone());
+        let mut source = Source {
+            event: line.event,
+            has_succeeded: line.outcome == Outcome::Ok,
+            host: line.actor.host,
+            user: line.actor.user.clone(),
+        };
         if self.lines.len() >= SOURCES_MAX && !self.lines.contains_key(&source) {
-            source = (line.event, None, None);
+            source = Source { host: None, user: None, ..source };
         }
         let count = self.lines.entry(source).or_default();
         *count += 1;
@@ -44,7 +56,8 @@ impl Throttle {
             return Vec::new();
         }
         let lines = std::mem::take(self).lines.into_iter().filter(|(_, count)| *count > LINES_MAX);
-        let summary = |((event, host, user), count): (Source, u64)| Line {
+        let summary = |(Source { event, has_succeeded, host, user }, count): (Source, u64)| Line {
+            details: Some(serde_json::json!({ "succeeded": has_succeeded })),
             count: Some(count - LINES_MAX),
             ..Line::new(event, Actor::of_host(host, user), Outcome::Omitted)
         };

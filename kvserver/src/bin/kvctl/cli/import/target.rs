@@ -109,8 +109,9 @@ fn execute(client: &KvClient, commands: &[Command]) -> Result<Vec<Reply>> {
 impl Target {
     pub fn new(cluster: &Cluster) -> Result<Self> {
         let settings = &cluster.config.settings;
+        let client = KvClient::new(&cluster.config)?.for_import();
         Ok(Self {
-            client: KvClient::new(&cluster.config)?.with_timeout(cluster.timeout.max(TIMEOUT_MIN)),
+            client: client.with_timeout(cluster.timeout.max(TIMEOUT_MIN)),
             batch: Batch::EMPTY,
             request_bytes_max: settings.limits().request_bytes_max as usize,
             memory_bytes_max: settings.memory_bytes_max,
@@ -162,8 +163,6 @@ impl Target {
     /// Prepares the cluster for a copy. A full one would refuse a batch that also adds keys.
     pub fn begin(&mut self, existing: ExistingKeys) -> Result<()> {
         self.flush()?;
-        // This step makes the audit log take the connection's writes for those of an import.
-        self.execute(&[select(DEFAULT_DATABASE)])?;
         let is_untouched = std::mem::take(&mut self.is_untouched);
         if existing == ExistingKeys::Delete && !is_untouched {
             self.execute(&[command!["FLUSHALL"]])?;
