@@ -184,6 +184,8 @@ class Round(contextlib.ExitStack):
             client = self.random.choice(self.clients)
             self.random.stored_document = functools.partial(stored_document, client.reference)
             step(client)
+            for each in self.clients:
+                each.delete_diverged()
         self.compare_data()
 
     def batch(self, size: int, is_atomic: bool) -> list[Command]:

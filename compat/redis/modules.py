@@ -14,6 +14,9 @@ SKIPPED = f"JSON and Bloom commands are skipped: {VARIABLE} is not set"
 PREFIXES = "json.", "bf."
 # The rest of the message comes from the generated parser of RedisJSON.
 PATH_ERROR = re.compile(r"Error occurred at position .*?(?= script: |$)", re.DOTALL)
+# Errors that depend on a selected value, and paths that may select several.
+VALUE_ERROR = re.compile(r"overflow|out of bounds|not a number|recursion limit")
+WIDE_PATH = re.compile(r"\.\.|[*?:,]")
 JSON_TOKEN = re.compile(r'"(?:[^"\\]|\\.)*"|.', re.DOTALL)
 
 
@@ -29,6 +32,13 @@ def load_options(judge: str) -> tuple[str, ...]:
     if missing := [str(path) for path in paths if not path.is_file()]:
         raise SetupError(f"{VARIABLE}: {missing[0]} is missing")
     return tuple(word for path in paths for word in ("--loadmodule", str(path)))
+
+
+def may_have_failed_halfway(command: Command, reply: Reply) -> bool:
+    """Redis then keeps its changes of the earlier values, and Squall changes nothing."""
+    is_change = command[0].startswith(("JSON.NUM", "JSON.ARR")) and len(command) > 3
+    has_failed = reply.kind == "-" and VALUE_ERROR.search(reply.text)
+    return bool(is_change and has_failed and WIDE_PATH.search(command[2]))
 
 
 def sort_maps(reply: Reply) -> Reply:

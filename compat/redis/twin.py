@@ -5,6 +5,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 
 import disagreements
+import modules
 import replies
 from resp import Command, Connection, Reply
 
@@ -56,6 +57,8 @@ class Twin:
         self.reference, self.subject = reference, subject
         self.database = "0"
         self.in_multi = False
+        # The databases and keys of documents that may rightly differ.
+        self.diverged: set[tuple[str, str]] = set()
         self.before_request: Callable[[], None] = lambda: None
 
     def __str__(self) -> str:
@@ -75,10 +78,19 @@ class Twin:
             return expected, Reply("no reply: ", str(error))
 
     def compare(self, command: Command, expected: Reply, actual: Reply) -> Reply:
+        if any(database == self.database and key in command for database, key in self.diverged):
+            return expected
         reconciled = disagreements.reconcile(self.judge, command, expected, actual)
         if not replies.agree(command, *reconciled):
             raise DifferenceError(self, command, *reconciled)
+        if modules.may_have_failed_halfway(command, expected):
+            self.diverged.add((self.database, command[1]))
         return expected
+
+    def delete_diverged(self) -> None:
+        while self.diverged:
+            database, key = self.diverged.pop()
+            self.pipeline([["SELECT", database], ["DEL", key], ["SELECT", self.database]])
 
     def settle(self, command: Command, expected: Reply, actual: Reply) -> Reply:
         if command[0] == "SELECT" and expected.text == "OK":
