@@ -218,6 +218,17 @@ impl Writer<'_> {
         if self.is_woken() { Ok(()) } else { self.check_overdraft(added_bytes) }
     }
 
+    /// Refuses a value that alone exceeds the limit on memory. Eviction would remove all other keys
+    /// for it, and then the value.
+    pub(crate) fn check_fits_memory(&self, value_bytes: u64) -> Parsed<()> {
+        match self.budget.as_ref().and_then(|budget| budget.limit_bytes) {
+            Some(limit) if value_bytes > limit => Err(error!(
+                "OOM the value would have {value_bytes} bytes, and 'maxmemory' is {limit}"
+            )),
+            _ => Ok(()),
+        }
+    }
+
     /// As [`Writer::check_reserve`], for a command that moves data to `key`.
     pub(crate) fn check_new_key(&self, key: &[u8]) -> Parsed<()> {
         if key.len() > SHORT_BYTES_MAX && self.read().record(key).is_none() {

@@ -47,10 +47,11 @@ fn refusal_reply(refusal: Refusal, bytes_max: u64) -> Frame {
     }
 }
 
-/// Refuses a filter of this size, beyond the limit on a value or far beyond that on memory.
+/// Refuses a filter of this size, beyond the limit on a value or that on memory.
 pub(crate) fn check_size(db: &Writer, bytes: u64) -> Parsed<()> {
     let bytes_max = db.value_bytes_max;
     ensure!(bytes <= bytes_max, refusal_reply(Refusal::TooLarge { bytes }, bytes_max));
+    db.check_fits_memory(bytes)?;
     db.check_reserve(bytes as usize)
 }
 
@@ -146,10 +147,15 @@ fn add_items(
 ) -> Outcome {
     let stored = db.read().find::<Bloom>(key)?;
     let new = if stored.is_none() { Some(create(db, design.ok_or(NOT_FOUND)?)?) } else { None };
-    let growth_bytes = stored.as_deref().or(new.as_ref()).map(|it| it.growth_bytes(items.len()));
     let bytes_max = db.value_bytes_max;
-    // A larger layer is refused when an item needs it.
-    db.check_reserve(growth_bytes.filter(|bytes| *bytes <= bytes_max).unwrap_or(0) as usize)?;
+    if let Some(filter) = stored.as_deref().or(new.as_ref()) {
+        let growth_bytes = filter.growth_bytes(items.len());
+        // A larger layer is refused when an item needs it.
+        if (1..=bytes_max).contains(&growth_bytes) {
+            db.check_fits_memory(filter.header().bytes() + growth_bytes)?;
+            db.check_reserve(growth_bytes as usize)?;
+        }
+    }
     let (reply, probes) = db.edit(key, "bloom.add", |filter: &mut Bloom| {
         if let Some(new) = new {
             filter.replace(new);
