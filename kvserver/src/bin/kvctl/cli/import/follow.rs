@@ -89,8 +89,8 @@ pub fn run(
     if let Err(error) = follower.target.release_all_expiries() {
         loader.progress.warn(format_args!("{error:#}"));
     }
-    if error.is::<OtherDialect>() {
-        bail!(NoReplicas(OtherDialect.to_string()));
+    if let Some(reason) = error.downcast_ref::<OtherDialect>() {
+        bail!(NoReplicas(reason.to_string()));
     }
     // The text hides the type `NoReplicas`, which would start another import.
     bail!("not switched over (to start again, add --flush): {error:#}")
@@ -137,6 +137,7 @@ impl Follower<'_> {
         if self.worked_at.is_none() {
             check_source(control)?;
         }
+        self.loader.dialect.read_settings(control)?;
         let replica = &mut Replica::connect(self.endpoint, self.progress)?;
         if let Resync::Full { start } = replica.resume(&mut self.position)? {
             self.copy(replica, start)?;

@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn of_valkey_only_whole_documents_pass() {
+    fn module_commands_pass_only_if_their_result_is_the_sources() {
         let progress = Progress::new(OutputFormat::Text);
         let options = LoadOptions {
             limits: Default::default(),
@@ -281,11 +281,28 @@ mod tests {
             feature_level: MODULE_TYPES,
         };
         let loader = Loader::new(options, &progress);
-        loader.dialect.is_valkey.set(true);
         let passes = |line: &'static str| {
             let result = translate(&loader, &Vec::from_iter(line.split(' ').map(Bytes::from)));
             result.map_err(|error| assert!(error.is::<modules::OtherDialect>())).is_ok()
         };
+        let agreed = [
+            "JSON.DEL k $['a','b'][?(@.a==1)]",
+            "JSON.NUMINCRBY k $[0,2] 1",
+            r#"JSON.MSET a $ "=~\n" b $[?(@=~"^a")] [1,2]"#,
+            "BF.ADD k a",
+        ];
+        assert!(agreed.into_iter().all(passes));
+        let disputed = [
+            "JSON.DEL k $[0,0]",
+            "JSON.ARRPOP k FORMAT EXPAND $[?(@[0]!=$.a)]",
+            r#"JSON.MSET a $ 1 b $[?(@=~"\\d")] 2"#,
+        ];
+        assert!(!disputed.into_iter().any(passes));
+
+        loader.dialect.has_other_filter_defaults.set(true);
+        assert!(!passes("BF.ADD k a") && passes("BF.LOADCHUNK k 1 a"));
+
+        loader.dialect.is_valkey.set(true);
         assert!(
             ["JSON.SET k . 1 NX", "JSON.DEL k", "JSON.MSET a $ 1 b $ 2"].into_iter().all(passes)
         );
