@@ -247,3 +247,21 @@ fn wrong_settings_name_line_cause_and_remedy() {
         assert!(code == Some(2) && log.contains(message), "{log}");
     }
 }
+
+#[test]
+fn check_config_warns_if_a_withdrawn_certificate_would_act_as_default() {
+    if !has_openssl() {
+        return;
+    }
+    let cluster = Cluster::prepare_to_grow(1, 1, &[]);
+    make_certificates(&cluster.config_file().with_file_name("nodes"));
+    let warns = || {
+        let output = cluster.kvserver(&["check-config"]).output().unwrap();
+        String::from_utf8_lossy(&output.stdout).contains("acts as `default`")
+    };
+    configure(&cluster, &[BY_NAME]);
+    assert!(!warns());
+    let tls = settings("nodes");
+    cluster.write_config("127.0.0.1", &[BY_NAME, &tls[0], &tls[1], &tls[2]]);
+    assert!(warns());
+}

@@ -110,6 +110,13 @@ impl Search<'_> {
                  but the RPC port gives them full access; set password_file"
             ));
         }
+        if cluster.settings.tls.as_ref().is_some_and(|tls| tls.user_auth().name.is_some())
+            && cluster.settings.password.is_none()
+        {
+            let message = "a client whose certificate names no user acts as `default`, which has \
+                no password; set password_file";
+            self.warn_of("tls_auth_clients_user", message);
+        }
     }
 
     fn check_values(&mut self, ConfigFile { cluster, server, .. }: &ConfigFile) {
