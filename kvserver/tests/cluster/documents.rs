@@ -39,11 +39,18 @@ fn both_types_survive_a_snapshot_a_restart_and_an_rdb_file() {
     let file = cluster.config_file().with_file_name("dump.rdb");
     let file = file.to_str().unwrap();
     let refused = cluster.kvctl(&["export", file, "--valkey"]);
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("cannot be carried over"));
+    let cause = format!("cannot export to {file}: Valkey's Bloom filters have other hashes");
+    assert!(String::from_utf8_lossy(&refused.stderr).contains(&cause), "{refused:?}");
     assert!(!std::fs::exists(file).unwrap());
     assert!(cluster.kvctl_ok(&["export", file, "--json"]).contains("2 Bloom filters"));
     cluster.kvctl_ok(&["import", file, "--flush"]);
     assert_eq!(cluster.redis(3).run(DIGEST), expected);
+}
+
+fn restore_document(text: &str) -> String {
+    let document = squall_rdb::ModuleValue::Document(text.to_owned().into());
+    let payload = squall_rdb::Encoder::of_module(document).take_payload();
+    format!("RESTORE k 0 \"{}\"", payload.escape_ascii().to_string().replace(';', "\\x3b"))
 }
 
 /// Redis 8.8 and Valkey 9.1 have written these files, with their modules.
@@ -66,6 +73,10 @@ fn files_of_redis_and_valkey_import_or_say_what_cannot() {
     assert_eq!(redis.run("DBSIZE"), "2");
     cluster.kvctl_ok(&["import", &file, "--flush", "--skip-modules"]);
     assert_eq!(redis.run("JSON.GET doc; DBSIZE"), format!("{TEXT}, 1"));
+
+    // Valkey's documents may nest deeper.
+    let deep = ["[".repeat(128), "]".repeat(128)].concat();
+    assert!(redis.run(&restore_document(&deep)).contains("recursion limit exceeded"));
 }
 
 #[test]
@@ -102,9 +113,7 @@ fn both_types_need_feature_level_7() {
         assert!(redis.run(&format!("ACL SETUSER u {rule}")).contains("Unknown command"), "{rule}");
     }
     assert!(redis.run("EVAL \"return redis.call('BF.ADD','k',1)\" 0").contains("Unknown Redis"));
-    let mut payload = squall_rdb::Encoder::of_module(squall_rdb::ModuleValue::Document("1".into()));
-    let payload = payload.take_payload().escape_ascii().to_string().replace(';', "\\x3b");
-    assert_eq!(redis.run(&format!("RESTORE k 0 \"{payload}\"")), "ERR Bad data format");
+    assert_eq!(redis.run(&restore_document("1")), "ERR Bad data format");
     assert_eq!(redis.run("MODULE LIST"), "[]");
     let refused = cluster.kvctl(&["import", &stored("redis-8.8-modules.rdb")]);
     assert!(String::from_utf8_lossy(&refused.stderr).contains("feature level 7"));
@@ -130,6 +139,14 @@ fn both_types_have_events_categories_and_a_memory_limit() {
     redis.run("BF.RESERVE growing 0.01 400 EXPANSION 32768");
     let items = String::from_iter((0..500).map(|item| format!(" {item}")));
     assert!(redis.run(&format!("BF.MADD growing{items}")).starts_with("OOM"));
+
+    // With eviction, such a filter would displace all keys, and then itself.
+    redis.run("CONFIG SET maxmemory-policy allkeys-lru");
+    for line in ["BF.RESERVE huge 0.01 5000000", "BF.INSERT huge CAPACITY 5000000 ITEMS a"] {
+        assert!(redis.run(line).ends_with("and 'maxmemory' is 5000000"), "{line}");
+    }
+    redis.run("BF.RESERVE layers 0.01 400 EXPANSION 10000");
+    assert!(redis.run(&format!("BF.MADD layers{items}")).starts_with("OOM the value would"));
 
     redis.run("ACL SETUSER u on nopass %R~j ~k +@json; AUTH u x");
     assert_eq!(redis.run("JSON.GET j"), "[]");

@@ -177,8 +177,9 @@ impl Destination<'_, '_> {
         ensure!(!self.extends, WRONG_TYPE);
         let value = match payload.read_module_value().map_err(LoadError::from)? {
             ModuleValue::Document(text) => {
-                let root = str::from_utf8(&text).ok().and_then(|text| json::parse(text, None).ok());
-                let root = root.ok_or(LoadError::Malformed)?;
+                let text = str::from_utf8(&text).map_err(|_| LoadError::Malformed)?;
+                let root = json::parse(text, None)
+                    .map_err(|cause| error!("ERR Bad data format: in the document, {cause}"))?;
                 self.db.check_length(root.size().encoded_bytes)?;
                 Json::from(root).into()
             }

@@ -231,8 +231,9 @@ impl Del {
 
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "'{key}' is a {type_name}, not a string; read it with \
-     `kvctl exec {read_command} '{key}'{read_arguments}`"
+    "'{key}' is a {}, not a string; read it with \
+     `kvctl exec {read_command} '{key}'{read_arguments}`",
+    Collection::noun(type_name)
 )]
 struct OtherType {
     key: String,

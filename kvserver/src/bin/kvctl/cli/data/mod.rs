@@ -19,6 +19,7 @@ struct Collection {
 
 impl Collection {
     const DOCUMENT: &str = "ReJSON-RL";
+    const FILTER: &str = "MBbloom--";
     const ALL: [Self; 8] = [
         Self { type_name: "hash", read_command: "HGETALL", read_arguments: "" },
         Self { type_name: "list", read_command: "LRANGE", read_arguments: " 0 -1" },
@@ -31,8 +32,17 @@ impl Collection {
             read_arguments: " 0 18446744073709551614",
         },
         Self { type_name: Self::DOCUMENT, read_command: "JSON.GET", read_arguments: "" },
-        Self { type_name: "MBbloom--", read_command: "BF.INFO", read_arguments: "" },
+        Self { type_name: Self::FILTER, read_command: "BF.INFO", read_arguments: "" },
     ];
+
+    /// Returns what people call the type with this reply to `TYPE`.
+    fn noun(type_name: &str) -> &str {
+        match type_name {
+            Self::DOCUMENT => "JSON document",
+            Self::FILTER => "Bloom filter",
+            other => other,
+        }
+    }
 
     fn named(type_name: &[u8]) -> Option<Self> {
         Self::ALL.into_iter().find(|collection| collection.type_name.as_bytes() == type_name)

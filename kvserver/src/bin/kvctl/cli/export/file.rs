@@ -6,7 +6,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, anyhow};
 use serde_json::json;
 use squall_client::kvctl::Exported;
 use squall_rdb::{Format, Reader};
@@ -57,7 +57,8 @@ impl ExportFile {
         let file = File::options().write(true).create_new(true).mode(0o600).open(&rdb_path)?;
         let mut out = BufWriter::new(ProgressWriter { file, bytes: 0, progress });
         let format_if_fields_expire = if self.valkey { Format::Valkey9 } else { Format::Redis74 };
-        let exported = cluster.server.convert(&backup_path, format_if_fields_expire, &mut out)?;
+        let converted = cluster.server.convert(&backup_path, format_if_fields_expire, &mut out);
+        let exported = converted.map_err(without_temporary_path)?;
         let Exported { format, keys, .. } = exported;
         out.flush()?;
         let ProgressWriter { file, bytes, .. } = out.get_ref();
@@ -86,6 +87,14 @@ impl ExportFile {
             format_args!("exported {keys} keys in {bytes} bytes, for {servers}"),
         );
         Ok(())
+    }
+}
+
+/// A key that the format cannot hold is no fault of the temporary backup, which the error names.
+fn without_temporary_path(error: anyhow::Error) -> anyhow::Error {
+    match error.root_cause().downcast_ref::<io::Error>() {
+        Some(cause) if cause.kind() == io::ErrorKind::InvalidInput => anyhow!("{cause}"),
+        _ => error,
     }
 }
 
