@@ -117,7 +117,7 @@ fn command_of_the_page_says_who_flushed_database_3() {
     let output = Command::new("sh").arg("-c").arg(command).current_dir(dir).output();
     let output = String::from_utf8(output.unwrap().stdout).unwrap();
     let rows = Vec::from_iter(output.lines().map(|row| row.split_once('\t').unwrap()));
-    let row = |outcome| format!("ann\t{address}\tflushdb\t{outcome}");
+    let row = |outcome| format!("ann\t{address}\tredis\tflushdb\t{outcome}\t");
     assert_eq!(Vec::from_iter(rows.iter().map(|row| row.1)), [row("started"), row("ok")]);
     assert!(humantime::parse_rfc3339(rows[1].0).is_ok(), "{output}");
 }
