@@ -12,7 +12,7 @@ use super::target::TIMEOUT_MIN;
 
 /// Short, because a node that hangs delays a switch-over by this much.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
+pub const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 const EVICTED_KEYS: &str = "squall_evicted_keys_total";
 const FEATURE_LEVEL: &str = "squall_feature_level";

@@ -2,13 +2,13 @@
 //! client's session applies it exactly once. With partitions, that holds for each one's part.
 
 use std::sync::Mutex;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use squall_client::{AdminClient, KvClient, Reply};
+use squall_client::{AdminClient, AdminError, KvClient, Reply};
 
 use super::memory::Memory;
-use super::metrics::EvictionWatch;
+use super::metrics::{EvictionWatch, RETRY_PAUSE};
 use super::partitions::{self, CROSSSLOT_ADVICE};
 use super::words::describe;
 use super::{Cluster, Command, DEFAULT_DATABASE, DatabaseCommand};
@@ -106,6 +106,22 @@ fn execute(client: &KvClient, commands: &[Command]) -> Result<Vec<Reply>> {
     Ok(replies)
 }
 
+/// Repeats a question while no node responds, for as long as a write would wait.
+fn outlast_outage<T>(mut ask: impl FnMut() -> Result<T>) -> Result<T> {
+    let started = Instant::now();
+    let is_silence = |error: &anyhow::Error| {
+        matches!(error.downcast_ref(), Some(AdminError::Node { .. } | AdminError::NoLeader { .. }))
+    };
+    loop {
+        match ask() {
+            Err(error) if is_silence(&error) && started.elapsed() < TIMEOUT_MIN => {
+                std::thread::sleep(RETRY_PAUSE);
+            }
+            result => return result,
+        }
+    }
+}
+
 impl Target {
     pub fn new(cluster: &Cluster) -> Result<Self> {
         let settings = &cluster.config.settings;
@@ -132,13 +148,14 @@ impl Target {
 
     /// See [`partitions::used_bytes`].
     pub(super) fn bytes_of_partitions(&self) -> Result<Option<u64>> {
-        partitions::used_bytes(&mut self.admin.lock().expect("a request does not panic"))
+        let admin = &mut self.admin.lock().expect("a request does not panic");
+        outlast_outage(|| partitions::used_bytes(admin))
     }
 
     /// See [`partitions::capacity_bytes`].
     pub(super) fn capacity_of_partitions(&self) -> Result<u64> {
         let admin = &mut self.admin.lock().expect("a request does not panic");
-        partitions::capacity_bytes(admin, self.memory_bytes_max)
+        outlast_outage(|| partitions::capacity_bytes(admin, self.memory_bytes_max))
     }
 
     /// Runs commands outside the batch.
@@ -236,5 +253,20 @@ impl Target {
     pub fn release_all_expiries(&mut self) -> Result<()> {
         while self.release_expiries()?.is_some() {}
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn question_outlasts_an_outage_but_not_a_refusal() {
+        let silence = || AdminError::NoLeader { waited: Duration::ZERO, last: String::new() };
+        let mut replies =
+            [Err(silence()), Ok(1), Err(AdminError::Refused("no".into())), Ok(2)].into_iter();
+        let mut ask = || Ok(replies.next().unwrap()?);
+        assert_eq!(outlast_outage(&mut ask).unwrap(), 1);
+        assert_eq!(outlast_outage(&mut ask).unwrap_err().to_string(), "no");
     }
 }
