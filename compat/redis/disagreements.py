@@ -15,6 +15,8 @@ from resp import Command, Reply
 NOT_SENT = {
     "redis": {
         "Only Valkey takes a start without an end.": r"^BITCOUNT,[^,]*,[^,]*$",
+        "Redis cuts the index of a short list to 32 bits.": r"^LSET,[^,]*,-?\d{10}",
+        "Redis words the error for a count beyond 32 bits otherwise.": r"^XNACK,.*,IDS,\d{10}",
         # The rest are defects of the modules; README.md lists them.
         "Redis checks the arity later.": r"^BF.DEBUG(?!,[^,]*$)|^JSON.DEBUG(?!,MEMORY,)",
         "Redis ignores some paths that are no UTF-8.": r'^JSON\.(?!SET,TMP,).*(\xff|\xc3")',

@@ -63,6 +63,13 @@ def children(value: Value) -> list[tuple[str | int, Value]]:
     return list(enumerate(value)) if isinstance(value, list) else []
 
 
+def has_packed_array(document: Value) -> bool:
+    return any(
+        isinstance(value, list) and value and all(type(item) in (int, float) for item in value)
+        for _, value in nodes(document)
+    )
+
+
 def as_word(make: Callable[[], str]) -> Callable[[], str]:
     """Encodes as UTF-8, a character for each byte. A lone surrogate becomes an invalid byte."""
     return lambda: make().encode(errors="surrogateescape").decode("latin-1")
@@ -188,8 +195,9 @@ class Documents:
     def element(self) -> str:
         found = [value for steps, value in nodes(self.target) if steps and type(steps[-1]) is int]
         text = json.dumps(self.random.choice(found)) if found else ""
-        # RedisJSON may read a long fraction as a neighbouring double.
-        return text if text and not re.search(r"(?=\d*\.)[\d.]{16}", text) else self.value(1)
+        # RedisJSON may read a long fraction, or a large exponent, as a neighbouring double.
+        is_exact = not re.search(r"(?=\d*\.)[\d.]{16}|\de[-+](2[3-9]|[3-9]\d|\d{3})", text)
+        return text if text and is_exact else self.value(1)
 
     def path(self, kind: str = "", last: type[str] | type[int] | None = None) -> str:
         """Aims at a value of this kind. With `last`, it selects only members or only elements."""
@@ -285,14 +293,16 @@ class Documents:
             return left if self.chance(0.9) else self.literal(value)
         if self.chance(0.35 if isinstance(value, str) else 0.02):
             return f"{left}{space}=~{space}{self.quoted(self.random.choice(REGEXES))}"
+        operator = self.random.choice(["==", "==", "!=", "<", "<=", ">", ">="])
+        # In RedisJSON, an item of a packed array never equals a path's value outside such arrays.
+        may_be_path = operator not in ("==", "!=") or not has_packed_array(self.target)
         right = self.literal(value)
-        if self.chance(0.1):
+        if may_be_path and self.chance(0.1):
             right = self.operand("$", self.target)[0]
-        elif self.chance(0.1):
+        elif may_be_path and self.chance(0.1):
             right = self.operand("@", self.random.choice(candidates))[0]
         if self.chance(0.1):
             left, right = right, left
-        operator = self.random.choice(["==", "==", "!=", "<", "<=", ">", ">="])
         return f"{left}{space}{operator}{space}{right}"
 
     def operand(self, text: str, value: Value) -> tuple[str, Value]:

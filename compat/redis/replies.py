@@ -12,6 +12,7 @@ UNORDERED_PAIRS = {"HGETALL", "HSCAN", "ZSCAN"}
 RANDOM = {"RANDOMKEY", "SPOP", "SRANDMEMBER", "HRANDFIELD", "ZRANDMEMBER"}
 SIZES = {"JSON.DEBUG MEMORY", "MEMORY USAGE"}
 UNITS_PER_SECOND = {"TTL": 1, "EXPIRETIME": 1, "PTTL": 1000, "PEXPIRETIME": 1000}
+UNITS_PER_SECOND |= {f"H{name}": unit for name, unit in UNITS_PER_SECOND.items()}
 TOLERANCE_SECONDS = 30
 VARYING_FIELDS = {"idle", "seen-time", "radix-tree-keys", "radix-tree-nodes"}
 
@@ -112,7 +113,10 @@ def normalise(command: Command, reply: Reply) -> Reply:
 def agree(command: Command, expected: Reply, actual: Reply) -> bool:
     if expected == actual:
         return True
-    if (unit := UNITS_PER_SECOND.get(command[0])) and expected.kind == actual.kind == ":":
+    unit = UNITS_PER_SECOND.get(command[0])
+    if unit and expected.kind == actual.kind == "*" and len(expected.items) == len(actual.items):
+        return all(agree(command, *pair) for pair in zip(expected.items, actual.items, strict=True))
+    if unit and expected.kind == actual.kind == ":":
         low, high = sorted([int(expected.text), int(actual.text)])
         is_exact = low < 0 or (command[0].endswith("TIME") and low >= FIRST_DATE * unit)
         return not is_exact and high - low <= TOLERANCE_SECONDS * unit

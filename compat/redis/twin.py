@@ -127,6 +127,9 @@ class Twin:
     def is_possible(self, command: Command, picks: list[str]) -> bool:
         name, *arguments = POPULATIONS[command[0]]
         population = replies.leaves(self.reference(name, *command[1:2], *arguments))
+        if name == "ZRANGE":
+            # Whether Redis keeps the sign of a score of zero depends on its encoding.
+            population[1::2] = ["0" if score == "-0" else score for score in population[1::2]]
         stride = 2 if name in ("HGETALL", "ZRANGE") else 1
         width = 2 if len(command) == 4 else 1
         possible = {tuple(population[i : i + width]) for i in range(0, len(population), stride)}
