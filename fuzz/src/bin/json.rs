@@ -8,8 +8,13 @@ use squall_fuzz::store::Store;
 use squall_kvserver::resp::Reply;
 
 const READS: [&str; 3] = ["JSON.GET key", "JSON.RESP key", "JSON.OBJKEYS key"];
-const WRITES: [&str; 5] =
-    ["JSON.NUMPOWBY key", "JSON.STRAPPEND key", "JSON.ARRAPPEND key", "JSON.MERGE key", "JSON.SET key"];
+const WRITES: [&str; 5] = [
+    "JSON.NUMPOWBY key",
+    "JSON.STRAPPEND key",
+    "JSON.ARRAPPEND key",
+    "JSON.MERGE key",
+    "JSON.SET key",
+];
 const REMOVALS: [&str; 3] = ["JSON.ARRPOP key", "JSON.CLEAR key", "JSON.DEL key"];
 
 /// A panic of a command becomes this reply.

@@ -156,8 +156,8 @@ impl<'a> Converter<'a> {
             (Kind::Float, 4) => f32::from_bits(bits as u32).into(),
             (Kind::Float, _) => f64::from_bits(bits),
         };
-        // This form always has a fraction or an exponent, so the number stays a float.
-        write!(self.out, "{float:?}").ok().filter(|()| float.is_finite())
+        // With an exponent, the number stays a float.
+        write!(self.out, "{float:e}").ok().filter(|()| float.is_finite())
     }
 }
 
@@ -191,11 +191,11 @@ mod tests {
             (b"\x1b\xff\xff\xff\xff\xff\xff\xff\xff", "18446744073709551615"),
             (
                 b"\x83\xf9\x3c\x00\xf9\x80\x01\xfa\x47\xc3\x50\x00",
-                "[1.0,-5.960464477539063e-8,100000.0]",
+                "[1e0,-5.960464477539063e-8,1e5]",
             ),
             (b"\xd8\x4d\x44\xfe\xff\x00\x01", "[-2,256]"),
             (b"\xd8\x40\x41\xff", "[255]"),
-            (b"\xda\x00\x01\x00\x00\x42\xc0\x3f", "[1.5]"),
+            (b"\xda\x00\x01\x00\x00\x42\xc0\x3f", "[1.5e0]"),
         ] {
             assert_eq!(text(cbor).as_deref(), Some(expected));
         }

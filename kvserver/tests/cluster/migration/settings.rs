@@ -111,7 +111,8 @@ fn users_move_and_the_cluster_keeps_its_password() {
     let fixture = Fixture::start(&["password=own"]);
     fixture.write("redis.conf", "aclfile /etc/redis/users\nrename-command DEL ''\n");
     let users = "user default on nopass sanitize-payload ~* &* +@all\n\n\
-                 USER shop on >it's\"S3CRET >old <old ~shop:* +@all +ts.get +json.get (+@all ~log:*)\n";
+                 USER shop on >it's\"S3CRET >old <old ~shop:* +@all +ts.get +json.get \
+                 (+@all ~log:*)\n";
     let utf16 =
         format!("\u{feff}{users}").encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>();
     fixture.write("users", utf16);

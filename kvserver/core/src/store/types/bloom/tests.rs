@@ -16,7 +16,7 @@ fn encoded(filter: &Bloom) -> Vec<u8> {
 
 /// `--nocapture` shows the rates.
 #[test]
-fn error_rate_is_as_promised() {
+fn error_rate_is_as_requested() {
     const ITEMS: u64 = 20_000;
     const TRIALS: usize = 300_000;
     for (error_rate, capacity, scales) in

@@ -7,23 +7,21 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `node.rs` | The encoding, and reads of either form. |
-//! | `value.rs` | The two forms, and changes. |
-//! | `container.rs` | The items of a large array or object. |
-//! | `names.rs`, `sequence.rs` | The trees of their names and of their values. |
+//! | `encoding.rs` | The bytes of a value. |
+//! | `value/mod.rs` | The two forms, and changes. |
+//! | `value/node.rs` | Reads of either form. |
+//! | `value/container.rs` | The items of a large array or object. |
+//! | `value/names.rs`, `value/sequence.rs` | The trees of their names and of their values. |
 //! | `parse.rs`, `print.rs` | From and to text. |
 //! | `precision.rs` | Rounds numbers as `FPHA` requests. |
 //! | `work.rs` | Bounds the time of a command. |
 //!
 //! Paths and commands are in `command/data_types/json/`.
 
-mod container;
-mod names;
-mod node;
+mod encoding;
 mod parse;
 mod precision;
 mod print;
-mod sequence;
 #[cfg(test)]
 mod tests;
 mod value;
@@ -31,12 +29,11 @@ mod work;
 
 use alloc::vec::Vec;
 
-pub(crate) use self::container::Container;
-pub(crate) use self::node::{Items, Node, Number, Shape, Step};
+pub(crate) use self::encoding::{Number, Shape, Step};
 pub(crate) use self::parse::parse;
 pub(crate) use self::precision::Precision;
 pub(crate) use self::print::{Printer, Spacing};
-pub(crate) use self::value::Value;
+pub(crate) use self::value::{Container, Items, Node, Value};
 pub(crate) use self::work::{Excess, Work};
 use super::{Contents, Type};
 use crate::codec::Sink;
@@ -99,6 +96,6 @@ impl Contents for Json {
 
     fn decode(input: &mut &[u8], _seed: u64) -> Option<Self> {
         input.split_off_first().filter(|number| **number == Type::Json as u8)?;
-        Value::decode(node::take_value(input)?).map(Self::from)
+        Value::decode(encoding::take_value(input)?).map(Self::from)
     }
 }

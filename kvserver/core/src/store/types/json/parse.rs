@@ -7,7 +7,7 @@ use core::fmt;
 
 use serde_core::de::{self, DeserializeSeed, MapAccess, SeqAccess, Visitor};
 
-use super::node::{HEADER_BYTES, packed_items};
+use super::encoding::{HEADER_BYTES, packed_items};
 use super::{Node, Number, Precision, Shape, Value};
 use crate::codec;
 
@@ -52,7 +52,7 @@ impl Writer {
     fn round<E: de::Error>(&mut self, start: usize, precision: Precision) -> Result<bool, E> {
         let Node::Number(number) = Node::of_encoded(&self.out[start..]) else { return Ok(false) };
         let rounded = precision.round(number.to_f64());
-        let error = || E::custom(format_args!("value out of range for {precision:?}"));
+        let error = || E::custom(format_args!("value out of range for {}", precision.name()));
         self.out.truncate(start);
         self.put(Node::Number(Number::Float(rounded.ok_or_else(error)?))).map(|()| true)
     }

@@ -2,7 +2,6 @@
 //!
 //! A document has only `f64`s. It keeps the number that Redis would show, and so saves no memory.
 
-/// The names appear in an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(clippy::upper_case_acronyms, reason = "named as in Redis")]
 pub(crate) enum Precision {
@@ -16,6 +15,15 @@ pub(crate) enum Precision {
 const DECIMAL_DIGITS_MAX: usize = 9;
 
 impl Precision {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::F16 => "F16",
+            Self::BF16 => "BF16",
+            Self::F32 => "F32",
+            Self::F64 => "F64",
+        }
+    }
+
     /// Returns the shortest decimal that stands for `number` in this precision; `None` if it is out
     /// of range.
     pub(super) fn round(self, number: f64) -> Option<f64> {

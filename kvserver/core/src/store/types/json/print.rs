@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use super::node::packed_items;
+use super::encoding::packed_items;
 use super::{Excess, Items, Node, Number, Shape, Step, Work};
 
 /// About the size of a value with its name.

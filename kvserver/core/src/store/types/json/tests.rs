@@ -3,7 +3,7 @@ use alloc::vec::Vec;
 
 use proptest::prelude::*;
 
-use super::sequence::Sequence;
+use super::value::sequence::Sequence;
 use super::*;
 
 fn text_of(value: &Value) -> String {

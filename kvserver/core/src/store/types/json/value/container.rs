@@ -1,11 +1,10 @@
 //! The items of a large array or object, and of a packed one while it changes.
 
 use super::names::Names;
-use super::node::HEADER_BYTES;
 use super::sequence::Sequence;
-use super::value::{Size, name_bytes};
-use super::{Shape, Step, Value};
+use super::{Size, Value};
 use crate::codec::{Sink, Varint};
+use crate::store::types::json::encoding::{HEADER_BYTES, Shape, Step, name_bytes};
 
 // The parts of `Size::overhead_bytes`.
 /// The container itself, with the roots of its trees.

@@ -11,7 +11,7 @@ use triomphe::Arc;
 const FANOUT: usize = 12;
 
 #[derive(Clone, Debug)]
-pub(super) struct Sequence<T> {
+pub(crate) struct Sequence<T> {
     len: usize,
     content: Content<T>,
 }

@@ -14,7 +14,7 @@ const UNINDEXED_LEN_MAX: usize = 32;
 pub(super) struct Names {
     /// Each ticket with its name, sorted.
     by_ticket: Tree,
-    /// The [`index_key`] of each name with its ticket, sorted. Invariant: it has all names, or none.
+    /// The [`index_key`] of each name with its ticket, sorted. Invariant: has all names, or none.
     by_name: Tree,
 }
 

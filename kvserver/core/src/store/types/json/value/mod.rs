@@ -1,13 +1,20 @@
 //! An owned JSON value, packed or large, and the way to change it.
 
+mod container;
+mod names;
+mod node;
+pub(super) mod sequence;
+
 use alloc::vec::Vec;
 use core::ops::{AddAssign, SubAssign};
 
 use triomphe::Arc;
 
-use super::node::{HEADER_BYTES, packed_items};
-use super::{Container, DEPTH_MAX, Items, Node, Shape, Step};
-use crate::codec::{self, Sink};
+pub(crate) use self::container::Container;
+pub(crate) use self::node::{Items, Node};
+use super::encoding::{HEADER_BYTES, name_bytes, packed_items};
+use super::{DEPTH_MAX, Shape, Step};
+use crate::codec::Sink;
 
 /// An array or object up to this size is packed. Each change to it copies it.
 const PACKED_BYTES_MAX: usize = 512;
@@ -32,7 +39,7 @@ const _: () = assert!(size_of::<Value>() == 24);
 pub(crate) struct Size {
     pub encoded_bytes: usize,
     /// What the large form takes in addition.
-    pub(super) overhead_bytes: usize,
+    overhead_bytes: usize,
 }
 
 impl Size {
@@ -216,9 +223,4 @@ fn split_at_item<'a>(encoded: &'a [u8], step: Step) -> Option<(Shape, [&'a [u8];
         }
     }
     None
-}
-
-/// Returns the size of a name's encoding.
-pub(super) fn name_bytes(name: &[u8]) -> usize {
-    codec::Varint::new(name.len() as u64).len() + name.len()
 }
