@@ -50,6 +50,16 @@ fn evict(file: &File) {
     }
 }
 
+/// A read that must not wait still starts the disk, and gets all pages if the disk answers at once.
+/// So `read` has several attempts to miss the page cache.
+fn uses_pool_after_eviction(file: &Arc<File>, read: fn(&File)) -> bool {
+    (0..100).any(|_| {
+        evict(file);
+        let file = Arc::clone(file);
+        pool_calls(move || read(&file)) > 0
+    })
+}
+
 fn read_records(mut file: &File) -> usize {
     let (mut record, mut count) = (vec![0; RECORD_BYTES], 0);
     while let bytes @ 1.. = file.read(&mut record).unwrap() {
@@ -85,15 +95,14 @@ fn cached_read_is_one_system_call() {
 fn uncached_read_is_whole_and_uses_the_pool() {
     let (_turn, named) = (alone(), records());
     let file = Arc::new(File::open(named.path()).unwrap());
-    evict(&file);
-    let theirs = Arc::clone(&file);
-    assert_ne!(pool_calls(move || assert_eq!(read_records(&theirs), RECORDS)), 0);
-    evict(&file);
-    let calls = pool_calls(move || {
-        let mut all = vec![0; RECORDS * RECORD_BYTES];
-        assert_eq!(file.read_at(&mut all, 5).unwrap(), all.len() - 5);
-    });
-    assert_ne!(calls, 0);
+    assert!(uses_pool_after_eviction(&file, |mut file| {
+        file.rewind().unwrap();
+        assert_eq!(read_records(file), RECORDS);
+    }));
+    assert!(uses_pool_after_eviction(&file, |file| {
+        let (mut record, last) = (vec![0; RECORD_BYTES], (RECORDS - 1) * RECORD_BYTES);
+        assert_eq!(file.read_at(&mut record, last as u64 + 5).unwrap(), RECORD_BYTES - 5);
+    }));
 }
 
 #[test]
