@@ -225,6 +225,12 @@ async function documentPanel({ database, key, change }) {
   return [await viewer(sourceOf(start)), editing];
 }
 
+/** @param {OpenKey} open */
+function panelOf(open) {
+  if (open.name === "string") return stringPanel(open);
+  return open.name === DOCUMENT ? documentPanel(open) : collectionPanel(open);
+}
+
 /** @type {(facts: Facts, length?: number) => HTMLElement} */
 function keySummary({ type, ttl_ms, bytes }, length) {
   const items = [
@@ -276,9 +282,8 @@ async function showKey(panel, database, key, on, position = { starts: [], at: 0,
       attributes,
     );
   const open = { database, key, name, length, position, change };
-  const makePanel = { string: stringPanel, [DOCUMENT]: documentPanel }[name] ?? collectionPanel;
   const content = type
-    ? await makePanel(open).catch((error) => h("p", { class: "critical" }, error.message))
+    ? await panelOf(open).catch((error) => h("p", { class: "critical" }, error.message))
     : h("p", {}, t("The console cannot show this type. Use the command line."));
   // The user has chosen another key meanwhile.
   if (!title.isConnected) return;
