@@ -6,7 +6,7 @@ use crate::store::users::Edition;
 
 macro_rules! groups {
     ($($group:ident = $name:literal,)*) => {
-        /// Sorted by name.
+        /// A new group goes last, because programs can see the order and the numbers.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         #[non_exhaustive]
         pub enum Group { $($group),* }
@@ -24,7 +24,6 @@ macro_rules! groups {
 
 groups! {
     Array = "array",
-    Bloom = "bf",
     Bitmap = "bitmap",
     Cluster = "cluster",
     Connection = "connection",
@@ -32,7 +31,6 @@ groups! {
     Geo = "geo",
     Hash = "hash",
     HyperLogLog = "hyperloglog",
-    Json = "json",
     List = "list",
     PubSub = "pubsub",
     Scripting = "scripting",
@@ -42,6 +40,8 @@ groups! {
     Stream = "stream",
     String = "string",
     Transactions = "transactions",
+    Bloom = "bf",
+    Json = "json",
 }
 
 impl Group {

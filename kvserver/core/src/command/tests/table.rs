@@ -64,7 +64,8 @@ fn the_numbers_in_released_logs_keep_their_commands() {
 fn the_manual_lists_the_table() {
     const HEADING: &str = "\n## All commands\n";
     let mut list = String::new();
-    for group in BTreeSet::from_iter(Spec::all().map(|spec| spec.group)) {
+    let groups = Spec::all().map(|spec| (spec.group.name(), spec.group));
+    for (_, group) in BTreeSet::from_iter(groups) {
         list += &format!("\n| {} | |\n|---|---|\n", group.name());
         let is_listed = |spec: &&Spec| {
             spec.group == group && spec.subcommands.is_empty() && !spec.name.ends_with("|help")
