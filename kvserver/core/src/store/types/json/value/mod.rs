@@ -5,6 +5,7 @@ mod names;
 mod node;
 pub(super) mod sequence;
 
+use alloc::string::ToString;
 use alloc::vec::Vec;
 use core::ops::{AddAssign, SubAssign};
 
@@ -158,6 +159,9 @@ impl Value {
     }
 
     /// Runs `change` on the value to which `steps` lead; `None` if there is none.
+    ///
+    /// An array may have replaced an object since the steps were found, or the reverse. As in
+    /// Redis, the index 1 and the name `1` then stand for each other.
     pub fn edit_at<R>(&mut self, steps: &[Step], change: impl FnOnce(&mut Self) -> R) -> Option<R> {
         let (mut change, mut result) = (Some(change), None);
         self.descend(steps, &mut |value| result = change.take().map(|change| change(value)));
@@ -167,11 +171,23 @@ impl Value {
     /// The part of [`Self::edit_at`] that is compiled once.
     fn descend(&mut self, steps: &[Step], change: &mut dyn FnMut(&mut Self)) {
         let Some((step, rest)) = steps.split_first() else { return change(self) };
+        let digits;
+        let step = match (*step, self.node()) {
+            (Step::Index(index), Node::Object(_)) => {
+                digits = index.to_string();
+                Step::Name(digits.as_bytes())
+            }
+            (Step::Name(name), Node::Array(_)) => {
+                let Ok(Ok(index)) = str::from_utf8(name).map(str::parse) else { return };
+                Step::Index(index)
+            }
+            (step, _) => step,
+        };
         let Ok(encoded) = self.encoded() else {
-            self.edit(|items| items.edit(*step, |item| item.descend(rest, change)));
+            self.edit(|items| items.edit(step, |item| item.descend(rest, change)));
             return;
         };
-        let Some((shape, [before, old, after])) = split_at_item(encoded, *step) else { return };
+        let Some((shape, [before, old, after])) = split_at_item(encoded, step) else { return };
         let mut item = Self::packed(old);
         item.descend(rest, change);
         let items_bytes = before.len() + item.size().encoded_bytes + after.len();
@@ -181,7 +197,7 @@ impl Value {
         {
             *self = Self::packed(&[&shape.header(items_bytes), before, new, after].concat());
         } else {
-            self.edit(|items| items.edit(*step, |place| *place = item));
+            self.edit(|items| items.edit(step, |place| *place = item));
         }
     }
 
