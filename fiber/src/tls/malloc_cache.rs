@@ -37,7 +37,11 @@ impl MallocCache {
 
     /// Finds the thread-local of libc whose target lists a piece exactly while that piece is free.
     pub(super) fn find_offset(glibc: &Glibc) -> Option<isize> {
-        let image = glibc.libc_image();
+        Self::find_among(&glibc.libc_image().step_by(size_of::<usize>()))
+    }
+
+    /// `offsets` are those of words in the caller's block.
+    fn find_among(offsets: &(impl Iterator<Item = isize> + Clone)) -> Option<isize> {
         create_cache();
         let reader = CheckedReader::new()?;
         // SAFETY: the offsets are aligned and in the caller's block. Each piece is freed once.
@@ -45,15 +49,16 @@ impl MallocCache {
             // An allocation may refill the cache, and a full cache does not take the piece.
             let mut held = Vec::with_capacity(4);
             let found = (0..held.capacity()).find_map(|_| {
-                let lists = |offset, piece| {
-                    reader.read(own::<usize>(offset).read_volatile()).contains(&piece)
-                };
                 let piece = black_box(libc::malloc(1)) as usize;
+                let distance = |offset| {
+                    let target = reader.read(own::<usize>(offset).read_volatile());
+                    target.iter().position(|word| *word == piece)
+                };
                 libc::free(black_box(piece as *mut _));
-                let offset =
-                    image.clone().step_by(size_of::<usize>()).find(|offset| lists(*offset, piece));
+                // An allocation just before the cache seems to list the piece too, but further on.
+                let nearest = offsets.clone().filter_map(|at| Some((distance(at)?, at))).min();
                 held.push(black_box(libc::malloc(1)));
-                offset.filter(|offset| !lists(*offset, piece))
+                nearest.map(|(_, offset)| offset).filter(|offset| distance(*offset).is_none())
             });
             held.into_iter().for_each(|piece| libc::free(piece));
             found
@@ -111,5 +116,23 @@ impl Drop for CheckedReader {
             // SAFETY: this value owns the descriptor.
             unsafe { sys::raw_syscall(libc::SYS_close, [end.into(), 0, 0, 0, 0, 0]) };
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tls::glibc::own_offset;
+    use core::cell::Cell;
+
+    /// The list of a thread's destructors can lie there, in an arena that another thread has left.
+    #[test]
+    fn allocation_before_the_cache_is_not_taken_for_it() {
+        thread_local!(static NEIGHBOUR: Cell<usize> = const { Cell::new(0) });
+        let cache = MallocCache::of_this_thread().expect("the tests use glibc's malloc");
+        NEIGHBOUR.set(cache.address - 48);
+        let neighbour = NEIGHBOUR.with(|word| own_offset(word.as_ptr()));
+        let found = MallocCache::find_among(&[neighbour, cache.offset].into_iter());
+        assert_eq!(found, Some(cache.offset));
     }
 }
