@@ -159,7 +159,8 @@ fn is_disputed(name: &str, path: &[u8]) -> bool {
     let compares_paths = ["==", "!="].iter().any(|it| path.split(it).skip(1).any(is_path));
     let is_index = |item: &str| item.trim_start().starts_with(|c| matches!(c, '0'..='9' | '-'));
     let has_index_list = path.split(',').skip(1).any(is_index);
+    let may_select_twice = has_index_list || path.matches("..").count() > 1;
     has_escaped_pattern
         || compares_paths
-        || (has_index_list && matches!(name, "JSON.DEL" | "JSON.FORGET"))
+        || (may_select_twice && matches!(name, "JSON.DEL" | "JSON.FORGET"))
 }

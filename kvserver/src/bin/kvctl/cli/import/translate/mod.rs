@@ -294,6 +294,7 @@ mod tests {
         assert!(agreed.into_iter().all(passes));
         let disputed = [
             "JSON.DEL k $[0,0]",
+            "JSON.DEL k $..a..[0]",
             "JSON.ARRPOP k FORMAT EXPAND $[?(@[0]!=$.a)]",
             r#"JSON.MSET a $ 1 b $[?(@=~"\\d")] 2"#,
         ];
