@@ -1,40 +1,50 @@
 //! Rehearses restores. Equal states are equal bytes, so a replay from one snapshot must arrive at
 //! the next, which a node has computed. A partition's replay begins with what it has inherited.
+//!
+//! A rehearsal may take hours, and begins with the oldest snapshots, which the retention of a
+//! running backup process deletes next. So each failure is checked against a new listing.
 
 use std::io::{self, Read, Write};
+use std::ops::RangeInclusive;
 
 use squall_api::partitions::GroupId;
 use squall_archive::{ArchiveError, Catalog, LogName, Period, Point, StoredSnapshot};
 use squall_client::kvctl::replayer::Rehearsal;
+use squall_raft::core::types::Index;
 
 use super::groups::Groups;
 use super::state::{Downloaded, State};
 
-pub(super) fn verify(groups: Groups, since_ms: u64) -> Result<Rehearsal, ArchiveError> {
-    let mut verifier = Verifier { groups, group: GroupId::ROOT, result: Rehearsal::default() };
-    for (group, catalog) in verifier.groups.catalogs() {
-        verifier.group = group;
-        verifier.check_group(catalog, since_ms).map_err(|error| error.in_group(group))?;
+pub(super) fn verify(mut groups: Groups, since_ms: u64) -> Result<Rehearsal, ArchiveError> {
+    let mut result = Rehearsal::default();
+    for (group, catalog) in groups.catalogs() {
+        let mut verifier = Verifier { groups: &mut groups, group, catalog, result: &mut result };
+        verifier.check_group(since_ms).map_err(|error| error.in_group(group))?;
     }
-    Ok(Rehearsal { replayed: verifier.groups.replayed, ..verifier.result })
+    Ok(Rehearsal { replayed: groups.replayed, ..result })
 }
 
-struct Verifier<'a> {
-    groups: Groups<'a>,
-    /// The one that is being checked.
+/// Checks one group.
+struct Verifier<'a, 'job> {
+    groups: &'a mut Groups<'job>,
     group: GroupId,
-    result: Rehearsal,
+    /// As it was listed before the rehearsal.
+    catalog: &'a Catalog,
+    result: &'a mut Rehearsal,
 }
 
-impl Verifier<'_> {
-    fn check_group(&mut self, catalog: &Catalog, since_ms: u64) -> Result<(), ArchiveError> {
+impl Verifier<'_, '_> {
+    fn check_group(&mut self, since_ms: u64) -> Result<(), ArchiveError> {
+        let catalog = self.catalog;
         let seal = self.groups.lineage.and_then(|lineage| lineage.seal_of(self.group));
         if !self.group.is_root() && seal.is_some_and(|seal| seal.unix_ms <= since_ms) {
             return Ok(());
         }
-        catalog.missing().into_iter().for_each(|lost| self.report(ArchiveError::LogMissing(lost)));
+        for lost in catalog.missing() {
+            self.report_unless_expired(lost.start() - 1, ArchiveError::LogMissing(lost))?;
+        }
         if !catalog.has_log() && !catalog.snapshots().is_empty() {
-            self.report(ArchiveError::NoLog);
+            self.report_unless_expired(catalog.last_index(), ArchiveError::NoLog)?;
         }
         let mut periods = catalog.periods();
         let is_earlier = |snapshot: &StoredSnapshot| snapshot.name.time_ms <= since_ms;
@@ -55,57 +65,90 @@ impl Verifier<'_> {
         let (job, log) = (self.groups.job, self.groups.log_of(period)?);
         // `None` after damage, until the next snapshot has loaded.
         let mut state = None;
+        // The snapshot from which `state` comes.
+        let mut base = *period.entries.start();
         for snapshot in &period.snapshots {
             if snapshot.is_inherited {
                 let inherited = self.groups.load(snapshot);
-                state = self.unless_damaged(inherited)?;
+                state = self.unless_damaged(base, inherited)?;
                 continue;
             }
-            state = self.advance(state, &log, snapshot.name.index)?;
-            let Some(file) = self.unless_damaged(Downloaded::fetch(job, snapshot))? else {
+            state = self.advance(state, &log, base..=snapshot.name.index)?;
+            base = snapshot.name.index;
+            let Some(file) = self.unless_damaged(base, Downloaded::fetch(job, snapshot))? else {
                 continue;
             };
             // It is freed before the next one loads.
             if let Some(replayed) = state.take()
-                && self.unless_damaged(compare(&replayed, &file))?.is_some()
+                && self.unless_damaged(base, compare(&replayed, &file))?.is_some()
             {
                 self.result.compared += 1;
             }
-            state = self.unless_damaged(State::load(job, &file))?;
+            state = self.unless_damaged(base, State::load(job, &file))?;
             self.result.snapshots += u64::from(state.is_some());
         }
         let (cluster_id, last) = (period.snapshots[0].name.cluster_id, *period.entries.end());
-        let state = self.advance(state, &log, last)?;
+        let state = self.advance(state, &log, base..=last)?;
         if let Some(times_ms) = period.times_ms.as_ref().filter(|_| state.is_some()) {
             let archive = job.archive.of_group(self.group);
-            self.unless_damaged(archive.confirm_end(cluster_id, last, *times_ms.end()))?;
+            self.unless_damaged(base, archive.confirm_end(cluster_id, last, *times_ms.end()))?;
         }
         Ok(state)
     }
 
+    /// Takes the state of the snapshot at the start of `entries` to their end.
     fn advance(
         &mut self,
         state: Option<State>,
         log: &[LogName],
-        last: u64,
+        entries: RangeInclusive<Index>,
     ) -> Result<Option<State>, ArchiveError> {
         let Some(mut state) = state else { return Ok(None) };
-        let replayed = self.groups.replay(&mut state, log, Point::Latest, last);
-        Ok(self.unless_damaged(replayed)?.map(|()| state))
+        let replayed = self.groups.replay(&mut state, log, Point::Latest, *entries.end());
+        Ok(self.unless_damaged(*entries.start(), replayed)?.map(|()| state))
     }
 
-    /// Records damage, so that the rest is still checked. Other errors end the rehearsal.
+    /// Records damage in the snapshot at `base` or in the log after it, so that the rest is still
+    /// checked. Other errors end the rehearsal.
     fn unless_damaged<T>(
         &mut self,
+        base: Index,
         result: Result<T, ArchiveError>,
     ) -> Result<Option<T>, ArchiveError> {
         match result {
-            Err(error) if error.is_damage() => {
-                self.report(error);
-                Ok(None)
-            }
-            result => result.map(Some),
+            // This shows a fault of the cluster, which no deletion ends.
+            Err(error @ ArchiveError::Differs(_)) => self.report(error),
+            Err(error) if error.is_damage() => self.report_unless_expired(base, error)?,
+            result => return result.map(Some),
         }
+        Ok(None)
+    }
+
+    fn report_unless_expired(
+        &mut self,
+        index: Index,
+        problem: ArchiveError,
+    ) -> Result<(), ArchiveError> {
+        if !self.has_expired(index)? {
+            self.report(problem);
+        }
+        Ok(())
+    }
+
+    /// Returns whether the archive by now begins after the state at `index`.
+    fn has_expired(&self, index: Index) -> Result<bool, ArchiveError> {
+        let lineage = self.groups.job.archive.lineage(self.catalog.cluster_id())?;
+        let oldest = lineage.catalog(self.group).and_then(|catalog| catalog.snapshots().first());
+        let has_split = !self.group.is_root() && lineage.seal_of(self.group).is_some();
+        let Some(oldest) = oldest.map(|snapshot| snapshot.name.index) else { return Ok(has_split) };
+        let has_survivor = self.catalog.snapshots().iter().any(|it| it.name.index >= oldest);
+        if oldest > index && !has_survivor && !has_split {
+            return Err(ArchiveError::Outside {
+                point: "what it had when the check began".into(),
+                reason: "the retention has deleted it since, so repeat the check".into(),
+            });
+        }
+        Ok(oldest > index)
     }
 
     fn report(&mut self, problem: ArchiveError) {

@@ -49,6 +49,42 @@ fn retention_keeps_every_moment_of_its_age() {
 }
 
 #[test]
+fn verify_takes_no_deletion_by_the_retention_for_damage() {
+    let (cluster, archive) = (Cluster::single_node(&[]), Archive::plain());
+    let mut redis = cluster.redis(1);
+    // Each snapshot then takes long enough to catch the command before the last one.
+    redis.run("SETRANGE large 4000000 x");
+    let archiver = archive.start(&cluster, &[OFTEN, &["--snapshot-every", "200ms"]].concat());
+    archive.wait_for_present();
+    eventually("there are several snapshots", || {
+        redis.run("INCR counter");
+        (archive.objects("snapshots").len() >= 5).then_some(())
+    });
+    archiver.stop();
+
+    let downloads = tempfile::tempdir().unwrap();
+    let mut command = archive.command(&["verify", "--from", &archive.url()]);
+    command.env("TMPDIR", downloads.path()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut verify = command.spawn().unwrap();
+    let has_files = |dir: fs::DirEntry| fs::read_dir(dir.path()).is_ok_and(|it| it.count() > 0);
+    while !fs::read_dir(downloads.path()).unwrap().flatten().any(has_files) {
+        if verify.try_wait().unwrap().is_some() {
+            break;
+        }
+    }
+    let process = Pid::from_raw(verify.id() as i32);
+    let _ = kill(process, Signal::SIGSTOP);
+    let archiver = archive.start(&cluster, &[OFTEN, &["--keep-snapshots", "2"]].concat());
+    eventually("old snapshots are deleted", || {
+        (archive.objects("snapshots").len() <= 2).then_some(())
+    });
+    archiver.stop();
+    let _ = kill(process, Signal::SIGCONT);
+    let output = verify.wait_with_output().unwrap();
+    assert!(String::from_utf8_lossy(&output.stdout).contains("is intact"), "{output:?}");
+}
+
+#[test]
 fn frozen_process_delays_no_compaction_and_leaves_a_listed_gap() {
     let (cluster, archive) =
         (Cluster::single_node(&["snapshot_log_bytes=1048576"]), Archive::plain());
