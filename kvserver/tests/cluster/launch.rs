@@ -161,6 +161,14 @@ fn wrong_command_line_gets_a_remedy_and_creates_nothing() {
 }
 
 #[test]
+fn file_is_created_under_a_bare_name() {
+    let cluster = Cluster::prepare(&[]);
+    // An unknown node ends the program before it opens the file's fixed ports.
+    let (_, log) = Launch::start(&cluster, "-f new.conf -n 1 --id 2").end();
+    assert!(log.contains("wrote new.conf") && log.contains("no node 2"), "{log}");
+}
+
+#[test]
 fn data_of_a_node_is_not_opened_without_its_file() {
     let data = tempfile::tempdir().unwrap();
     fs::create_dir(data.path().join("node-1")).unwrap();

@@ -79,7 +79,8 @@ impl Files {
 
 /// Creates a directory with its parents, and syncs each new name: a node syncs only the last one.
 pub fn create_private_dir(dir: &Path) -> io::Result<()> {
-    let dir = std::path::absolute(dir)?;
+    // The parent of a bare file name is empty.
+    let dir = std::path::absolute(Path::new(".").join(dir))?;
     let new = Vec::from_iter(dir.ancestors().take_while(|dir| !dir.exists()));
     std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
     for parent in new.into_iter().filter_map(Path::parent) {
