@@ -147,4 +147,9 @@ fn member_that_is_down_keeps_the_level_and_is_named() {
     cluster.start_node(2);
     let reply = cluster.redis(cluster.wait_for_leader()).run("HSET user name Ada");
     assert!(reply.contains("needs feature level 4") && reply.contains("for node 3 at"), "{reply}");
+    // On a busy machine, an attempt may time out before the refusal.
+    eventually("kvctl shows the refusal", || {
+        let output = cluster.kvctl(&["exec", "HSET", "user", "name", "Ada"]);
+        String::from_utf8_lossy(&output.stderr).contains("for node 3 at").then_some(())
+    });
 }

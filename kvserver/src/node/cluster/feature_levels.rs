@@ -51,6 +51,11 @@ impl FeatureLevels {
         self.own
     }
 
+    /// Returns whether nodes that have started with this one may still send their first level.
+    pub fn is_starting(&self) -> bool {
+        self.started.elapsed() < START_WAIT
+    }
+
     /// Records a peer's level. A release without levels sends 0.
     pub fn record(&self, node: NodeId, level: u32) {
         self.reported.lock().insert(node, level.max(LEVEL_FIRST));
@@ -84,7 +89,7 @@ impl FeatureLevels {
         } else {
             self.required.get().copied()
         };
-        self.common([id]).or(assumed.filter(|_| self.started.elapsed() >= START_WAIT))
+        self.common([id]).or(assumed.filter(|_| !self.is_starting()))
     }
 
     /// Returns the level that the cluster may use; `None` while a member's level is unknown.

@@ -11,7 +11,8 @@ use super::types::Request;
 use crate::node::shared::Shared;
 
 /// How long a command waits for its feature level: the members of a new cluster connect in turn.
-const LEVEL_WAIT: Duration = Duration::from_secs(2);
+/// A `KvClient` ends its first attempt after 2 s, and would then report an unknown outcome.
+const LEVEL_WAIT: Duration = Duration::from_millis(1500);
 const LEVEL_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// What members below [`features::TYPES`] accept in one entry with their default limits.
 const RELEASED_ENTRY_BYTES_MAX: usize = 67 << 20;
@@ -40,11 +41,12 @@ pub(super) fn wait_for_level(
     }
     let needed = level_needed(&request.batch, value_bytes_max);
     loop {
+        let may_wait = request.received.elapsed() < LEVEL_WAIT || shared.node.levels.is_starting();
         let raised = shared.level_to_raise();
         if raised.unwrap_or(shared.gauges.level()) >= needed {
             return Ok(raised);
         }
-        if request.received.elapsed() >= LEVEL_WAIT {
+        if !may_wait {
             return Err(level_refusal(shared, needed));
         }
         std::thread::sleep(LEVEL_POLL_INTERVAL);
