@@ -189,7 +189,7 @@ fn partition_continues_from_its_surviving_replica_and_old_ones_give_way() {
         0,
         "may lack its writes",
     );
-    cluster.kvctl_fails(&["partition", "recover", &group, "--empty"], 2, "has later writes");
+    cluster.kvctl_fails(&["partition", "recover", &group, "--empty"], 2, "later writes");
     assert_eq!(json(&cluster, &["partition", "recover", &group, "--dry-run"])["keys"], 1);
     cluster.kvctl_ok(&["partition", "recover", &group]);
     let groups = cluster.admin().overview().unwrap().redundancy;

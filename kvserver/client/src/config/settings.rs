@@ -176,7 +176,7 @@ settings! {
     "clock_drift_percent" => clock_drift_percent = 10, 0..=50;
     /// How long a request waits for a leader before it fails with CLUSTERDOWN; 0 does not wait.
     "leader_wait_timeout_ms" => no_leader_wait_ms = 5_000, 0..=600_000;
-    /// The log size at which a node takes a snapshot and compacts the log.
+    /// The least growth of the log after which a node takes a snapshot and compacts the log.
     "snapshot_log_bytes" => snapshot_log_bytes = 256 * MIB, MIB..=1024 * GIB;
     /// The longest key.
     "key_bytes_max" => key_bytes_max = Limits::DEFAULT.key_bytes_max, 1..=512 * MIB;

@@ -149,8 +149,8 @@ impl Recover {
             {
                 ensure!(
                     !is_chosen || self.force,
-                    "{} has later writes, and {} keys, so nothing was changed; omit the option to \
-                     use those, or add --force",
+                    "{} may have later writes, and has {} keys, so nothing was changed; omit the \
+                     option to use that replica, or add --force",
                     replica.source,
                     replica.state.keys
                 );
