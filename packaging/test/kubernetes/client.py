@@ -2,6 +2,7 @@
 
 import random
 import socket
+import ssl
 import threading
 import time
 
@@ -14,8 +15,8 @@ COUNTERS = 40
 class Client:
     """Increments the counters in turn at any ready pod, as the service would route it."""
 
-    def __init__(self, kubelet: Kubelet, password: str) -> None:
-        self.kubelet, self.password = kubelet, password
+    def __init__(self, kubelet: Kubelet, password: str, tls: ssl.SSLContext | None) -> None:
+        self.kubelet, self.password, self.tls = kubelet, password, tls
         self.acknowledged = self.failures = 0
         self.pause_seconds_max = 0.0
         threading.Thread(target=self.run, daemon=True).start()
@@ -23,7 +24,7 @@ class Client:
     def run(self) -> None:
         last = time.monotonic()
         values, in_doubt = [0] * COUNTERS, [0] * COUNTERS
-        while True:
+        while not self.kubelet.is_stopped:
             time.sleep(0.05)
             pods = [pod for pod in self.kubelet.pods().values() if pod.is_ready]
             pods = [pod for pod in pods if not pod.is_deleted]
@@ -43,9 +44,15 @@ class Client:
             self.pause_seconds_max = max(self.pause_seconds_max, time.monotonic() - last)
             self.acknowledged, last = self.acknowledged + 1, time.monotonic()
 
+    def connect(self, pod: Pod) -> socket.socket:
+        connection = socket.create_connection((pod.ip, 7379), timeout=10)
+        if self.tls:
+            return self.tls.wrap_socket(connection, server_hostname=pod.host_name)
+        return connection
+
     def increment(self, pod: Pod, counter: int) -> int | None:
         try:
-            with socket.create_connection((pod.ip, 7379), timeout=10) as connection:
+            with self.connect(pod) as connection:
                 connection.sendall(f"AUTH {self.password}\r\nINCR counter{counter}\r\n".encode())
                 with connection.makefile() as replies:
                     _, reply = replies.readline(), replies.readline()

@@ -18,6 +18,10 @@ SERVER = "https://127.0.0.1:6443"
 TIMEOUT_SECONDS = 180
 
 
+class HelmError(Exception):
+    pass
+
+
 def eventually(what: str, holds: Callable[[], object]) -> None:
     deadline = time.monotonic() + TIMEOUT_SECONDS
     while not holds():
@@ -30,8 +34,19 @@ def kubectl(*arguments: str, stdin: str | None = None) -> str:
     return subprocess.check_output(command, input=stdin, text=True, timeout=TIMEOUT_SECONDS)
 
 
+def helm(*arguments: str, values: Object | None = None) -> str:
+    """Returns the output, or raises `HelmError` with it."""
+    command = ["helm", *arguments, *(["--values=-"] if values else [])]
+    result = subprocess.run(
+        command, input=json.dumps(values), text=True, capture_output=True, timeout=TIMEOUT_SECONDS
+    )
+    if result.returncode != 0:
+        raise HelmError(result.stdout + result.stderr)
+    return result.stdout
+
+
 class ControlPlane:
-    """Starts the servers, and points `kubectl` at them. They end with the PID namespace."""
+    """Starts the servers, and points the clients at them. They end with the PID namespace."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -46,6 +61,8 @@ class ControlPlane:
         self.tls = ssl.create_default_context(cafile=certificate)
         config = self.write_kubeconfig(certificate)
         os.environ.update(KUBECONFIG=str(config), KUBECACHEDIR=str(folder / "cache"))
+        for kind in "CACHE", "CONFIG", "DATA":
+            os.environ[f"HELM_{kind}_HOME"] = str(folder / "helm")
 
         self.start("etcd", f"--data-dir={folder}/etcd")
         self.start(
@@ -68,7 +85,8 @@ class ControlPlane:
         self.start(
             "kube-controller-manager",
             f"--kubeconfig={config}",
-            "--controllers=statefulset,disruption,pvc-protection,serviceaccount",
+            "--controllers=statefulset,deployment,replicaset,disruption,garbagecollector,"
+            "pvc-protection,serviceaccount",
             "--leader-elect=false",
             "--secure-port=0",
         )
@@ -84,6 +102,7 @@ class ControlPlane:
             "current-context": "test",
         }
         file = self.folder / "kubeconfig"
+        file.touch(mode=0o600)
         file.write_text(json.dumps(config))
         return file
 

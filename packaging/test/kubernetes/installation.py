@@ -1,59 +1,92 @@
-"""Installs the manifests, and gives the scenarios an operator's view of the cluster."""
+"""Installs the chart, and gives the scenarios an operator's view of the cluster."""
 
 import json
 import secrets
+import ssl
+import subprocess
 import threading
 import time
 from pathlib import Path
 
 from client import COUNTERS, Client
-from control_plane import ControlPlane, Object, eventually, kubectl
-from kubelet import CORE, Kubelet, Pod
+from control_plane import ControlPlane, Object, eventually, helm, kubectl
+from kubelet import Kubelet, Pod
 
 PACKAGING = Path(__file__).resolve().parents[2]
-STATEFUL_SET = "/apis/apps/v1/namespaces/default/statefulsets/squall"
+CHART = str(PACKAGING / "kubernetes")
 # The time for a wrong deletion to happen.
 SETTLE_SECONDS = 8
 # Longer than the restart of a pod.
 LOST_AFTER_SECONDS = 30
 
 
-def apply(manifest: Path, settings: str) -> None:
-    """Applies squall.yaml with further lines of configuration."""
-    text = kubectl("apply", "--dry-run=client", "--output=json", f"--filename={manifest}")
-    objects = json.loads(text)
-    [spec] = [each["spec"] for each in objects["items"] if each["kind"] == "StatefulSet"]
-    # The test's DNS has no cache to wait for.
-    spec["minReadySeconds"] = 2
-    for variable in spec["template"]["spec"]["containers"][0]["env"]:
-        if variable["name"] == "SQUALL_SETTINGS":
-            variable["value"] += settings
-    kubectl("apply", "--filename=-", stdin=json.dumps(objects))
-
-
 class Installation:
-    def __init__(self, folder: Path, programs: Path, manifest: Path, partitions: int) -> None:
-        self.api = ControlPlane(folder)
-        self.kubelet = Kubelet(self.api, folder, [programs, PACKAGING / "container"])
-        password = secrets.token_hex(16)
-        kubectl("create", "secret", "generic", "squall", f"--from-literal=password={password}")
-        kubectl("apply", f"--filename={PACKAGING}/kubernetes/zones.yaml")
-        apply(manifest, f"\npartitions={partitions}\nlost_after_ms={LOST_AFTER_SECONDS}s")
-        self.wait_until_available(3)
-        self.client = Client(self.kubelet, password)
+    """A release with its password, whose StatefulSet must have `name`."""
+
+    def __init__(
+        self, api: ControlPlane, programs: Path, namespace: str, release: str, name: str
+    ) -> None:
+        self.api, self.programs = api, programs
+        self.namespace, self.release, self.name = namespace, release, name
+        self.kubelet = Kubelet(api, namespace, name, [programs, PACKAGING / "container"])
+        self.password = secrets.token_hex(16)
+        self.create_secret(name, {"password": self.password})
+        self.values: Object = {
+            "image": {"repository": "registry.example/squall"},
+            # The test's DNS has no cache to wait for.
+            "minReadySeconds": 2,
+            "settings": {"lost_after_ms": f"{LOST_AFTER_SECONDS}s"},
+            "zones": {"readFromHosts": True},
+        }
+
+    def kubectl(self, *arguments: str, stdin: str | None = None) -> str:
+        return kubectl(f"--namespace={self.namespace}", *arguments, stdin=stdin)
+
+    def create_secret(self, name: str, data: dict[str, str]) -> None:
+        secret = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}}
+        self.kubectl("apply", "--filename=-", stdin=json.dumps(secret | {"stringData": data}))
+
+    def helm(self, command: str, *options: str, **changes: object) -> str:
+        """Runs a command that renders the chart. `changes` replace values, for this call only."""
+        options += (f"--namespace={self.namespace}",)
+        return helm(command, self.release, CHART, *options, values=self.values | changes)
+
+    def rollout(self) -> None:
+        command = [f"{CHART}/rollout", self.name, f"--namespace={self.namespace}"]
+        subprocess.run(command, check=True, timeout=600)
+
+    def start_client(self, tls: ssl.SSLContext | None = None) -> None:
+        self.wait_until_available(self.stateful_set()["spec"]["replicas"])
+        self.client = Client(self.kubelet, self.password, tls)
         self.serving_min = 2
         threading.Thread(target=self.check_serving, daemon=True).start()
+        self.wait_for_writes()
+
+    def uninstall(self) -> None:
+        self.serving_min = 0
+        helm("uninstall", self.release, f"--namespace={self.namespace}")
+        pods = self.kubelet.history.values()
+        eventually("all pods are gone", lambda: all(pod.is_gone for pod in list(pods)))
+
+    def close(self) -> None:
+        self.wait_for_writes()
+        self.kvctl(f"{self.name}-1", "check")
+        self.uninstall()
+        self.kubelet.is_stopped = True
 
     def check_serving(self) -> None:
-        while True:
+        while not self.kubelet.is_stopped:
             pods = self.kubelet.pods().values()
             serving = [pod.name for pod in pods if pod.is_running() and not pod.is_deleted]
             assert len(serving) >= self.serving_min, f"only {serving} are left"
             time.sleep(0.05)
 
+    def stateful_set(self) -> Object:
+        return self.api.get(f"/apis/apps/v1/namespaces/{self.namespace}/statefulsets/{self.name}")
+
     def status(self) -> Object:
         """Returns the StatefulSet's status, or nothing while it is outdated."""
-        state = self.api.get(STATEFUL_SET)
+        state = self.stateful_set()
         is_current = state["status"].get("observedGeneration") == state["metadata"]["generation"]
         return dict(state["status"]) if is_current else {}
 
@@ -77,7 +110,8 @@ class Installation:
         outputs = []
 
         def succeeds() -> bool:
-            result = self.kubelet.pods()["squall-3"].execute("kvctl", "--json", *arguments.split())
+            pod = self.kubelet.pods()[f"{self.name}-3"]
+            result = pod.execute("kvctl", "--json", *arguments.split())
             outputs.append(result.stdout)
             return result.returncode == 0
 
@@ -95,7 +129,8 @@ class Installation:
         return {member["node_id"]: member["incarnation"] for member in members}
 
     def events(self, pod: str) -> set[str]:
-        events = self.api.get(f"{CORE}/events?fieldSelector=involvedObject.name={pod}")["items"]
+        path = f"{self.kubelet.core}/events?fieldSelector=involvedObject.name={pod}"
+        events = self.api.get(path)["items"]
         return {event["reason"] for event in events}
 
     def break_host(self, name: str) -> None:
@@ -105,16 +140,19 @@ class Installation:
         pod.starts = 0
 
     def scale(self, count: int) -> None:
-        kubectl("scale", "statefulset/squall", f"--replicas={count}")
+        self.kubectl("scale", f"statefulset/{self.name}", f"--replicas={count}")
 
     def resize(self, count: int) -> None:
         """Changes only `replicas`, and waits until pods, members and data have followed."""
         self.scale(count)
+        self.wait_for_size(count)
+
+    def wait_for_size(self, count: int) -> None:
         eventually(f"there are {count} pods", lambda: len(self.kubelet.pods()) == count)
         self.wait_until_available(count)
         ids = list(range(1, count + 1))
         eventually(f"the members are {ids}", lambda: sorted(self.incarnations()) == ids)
-        self.kvctl("squall-3", "balance wait")
+        self.kvctl(f"{self.name}-3", "balance wait")
 
     def assert_untouched(self, *pods: Pod) -> None:
         time.sleep(SETTLE_SECONDS)

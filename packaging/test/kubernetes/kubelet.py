@@ -7,9 +7,12 @@ each new pod has another address, and its name is published only after its start
 import base64
 import contextlib
 import http.client
+import itertools
 import json
 import os
+import re
 import signal
+import ssl
 import subprocess
 import threading
 import time
@@ -18,11 +21,12 @@ from pathlib import Path
 
 from control_plane import ControlPlane, Object
 
-CORE = "/api/v1/namespaces/default"
-# Also the period of the probes until a pod is ready. The manifest's is longer.
+# Also the period of the probes until a pod is ready. The chart's is longer.
 INTERVAL_SECONDS = 0.5
 DNS_DELAY_SECONDS = 2
 ZONE = "topology.kubernetes.io/zone"
+APP = "app.kubernetes.io/name"
+ADDRESSES = (f"127.0.{1 + count // 250}.{1 + count % 250}" for count in itertools.count())
 ENTER = """mount --bind "$1/etc" /etc && mount --bind "$1/run" /run &&
     mount -t tmpfs tmpfs /var/lib && mkdir -p "$3" && mount --bind "$2" "$3" &&
     shift 3 && exec "$@" """
@@ -33,10 +37,17 @@ def zone_of(pod_name: str) -> str:
 
 
 class Kubelet:
-    def __init__(self, api: ControlPlane, folder: Path, search_path: list[Path]) -> None:
-        self.api, self.folder = api, folder
+    """Runs the pods of one cluster: those of the StatefulSet `name`, and its backup pod."""
+
+    def __init__(
+        self, api: ControlPlane, namespace: str, name: str, search_path: list[Path]
+    ) -> None:
+        self.api, self.namespace, self.name = api, namespace, name
+        self.core = f"/api/v1/namespaces/{namespace}"
+        self.folder = api.folder
+        self.is_stopped = False
         self.search_path = os.pathsep.join([*map(str, search_path), os.defpath])
-        self.hosts = folder / "hosts"
+        self.hosts = self.folder / f"{namespace}.{name}.hosts"
         self.hosts.touch()
         # Every pod that has ever been scheduled, by UID.
         self.history: dict[str, Pod] = {}
@@ -44,12 +55,16 @@ class Kubelet:
         self.broken: set[str] = set()
         threading.Thread(target=self.run, daemon=True).start()
 
-    def pods(self) -> dict[str, "Pod"]:
-        return {pod.name: pod for pod in list(self.history.values()) if not pod.is_gone}
+    def pods(self, suffix: str = "") -> dict[str, "Pod"]:
+        """Returns the nodes' pods, or with "-backup" the backup pod."""
+        pods = [pod for pod in list(self.history.values()) if not pod.is_gone]
+        return {pod.name: pod for pod in pods if pod.app == self.name + suffix}
 
     def run(self) -> None:
-        while True:
-            for item in self.api.get(f"{CORE}/pods")["items"]:
+        while not self.is_stopped:
+            for item in self.api.get(f"{self.core}/pods")["items"]:
+                if item["metadata"]["labels"][APP] not in (self.name, f"{self.name}-backup"):
+                    continue
                 if pod := self.history.get(item["metadata"]["uid"]):
                     pod.is_deleted = "deletionTimestamp" in item["metadata"]
                     pod.grace_seconds = item["metadata"].get("deletionGracePeriodSeconds", 0)
@@ -60,18 +75,31 @@ class Kubelet:
 
     def schedule(self, item: Object) -> None:
         name, uid = item["metadata"]["name"], item["metadata"]["uid"]
-        [volume] = [each for each in item["spec"]["volumes"] if "persistentVolumeClaim" in each]
-        claims = self.api.get(f"{CORE}/persistentvolumeclaims")["items"]
+        volumes = [each for each in item["spec"]["volumes"] if "persistentVolumeClaim" in each]
+        if not volumes:
+            self.bind(item, "host-of-backups", "zone-a")
+            self.history[uid] = Pod(self, item, "/var/lib/squall", self.folder / f"{uid}.volume")
+            return
+        [volume], [container] = volumes, item["spec"]["containers"]
+        [mount] = [each for each in container["volumeMounts"] if each["name"] == volume["name"]]
+        claims = self.api.get(f"{self.core}/persistentvolumeclaims")["items"]
         for claim in (claim["metadata"] for claim in claims):
             is_wanted = claim["name"] == volume["persistentVolumeClaim"]["claimName"]
             if is_wanted and "deletionTimestamp" not in claim:
-                host = item["spec"]["nodeName"] = f"host-of-{name}"
-                if not self.api.has(f"/api/v1/nodes/{host}"):
-                    node = {"metadata": {"name": host, "labels": {ZONE: zone_of(name)}}}
-                    self.api.send("POST", "/api/v1/nodes", node)
-                binding = {"metadata": {"name": name}, "target": {"name": host}}
-                self.api.send("POST", f"{CORE}/pods/{name}/binding", binding)
-                self.history[uid] = Pod(self, item, volume["name"], self.folder / claim["uid"])
+                self.bind(item, f"host-of-{name}", zone_of(name))
+                self.history[uid] = Pod(self, item, mount["mountPath"], self.folder / claim["uid"])
+
+    def bind(self, item: Object, host: str, zone: str) -> None:
+        name, item["spec"]["nodeName"] = item["metadata"]["name"], host
+        if not self.api.has(f"/api/v1/nodes/{host}"):
+            node = {"metadata": {"name": host, "labels": {ZONE: zone}}}
+            self.api.send("POST", "/api/v1/nodes", node)
+        binding = {"metadata": {"name": name}, "target": {"name": host}}
+        self.api.send("POST", f"{self.core}/pods/{name}/binding", binding)
+
+    def secret(self, name: str) -> dict[str, str]:
+        data = self.api.get(f"{self.core}/secrets/{name}")["data"]
+        return {key: base64.b64decode(value).decode() for key, value in data.items()}
 
     def publish_names(self) -> None:
         now = time.monotonic()
@@ -82,53 +110,82 @@ class Kubelet:
 
 
 class Pod:
-    def __init__(self, kubelet: Kubelet, item: Object, volume_name: str, volume: Path) -> None:
+    def __init__(self, kubelet: Kubelet, item: Object, mount_path: str, volume: Path) -> None:
         self.kubelet, self.item, self.volume = kubelet, item, volume
         self.name: str = item["metadata"]["name"]
-        self.host_name = f"{item['spec']['hostname']}.{item['spec']['subdomain']}"
-        self.ip = f"127.0.1.{len(kubelet.history) + 1}"
+        self.path = f"{kubelet.core}/pods/{self.name}"
+        self.log = kubelet.folder / f"{kubelet.namespace}.{self.name}.log"
+        self.app: str = item["metadata"]["labels"][APP]
+        self.host_name = f"{item['spec'].get('hostname')}.{item['spec'].get('subdomain')}"
+        self.ip = next(ADDRESSES)
         self.created = time.monotonic()
         self.is_ready = self.is_deleted = self.is_gone = False
         self.process: subprocess.Popen[bytes] | None = None
         self.starts = self.grace_seconds = 0
 
         [self.container] = item["spec"]["containers"]
-        self.environment = {each["name"]: self.value(each) for each in self.container["env"]}
+        self.environment = self.variables()
         # The pods share one network, so each binds only its own address.
         self.environment |= {"PATH": kubelet.search_path, "SQUALL_LISTEN": self.ip}
         root = kubelet.folder / item["metadata"]["uid"]
-        self.mount_account(root / "run/secrets/kubernetes.io/serviceaccount")
+        (root / "run").mkdir(parents=True)
+        if item["spec"].get("automountServiceAccountToken", True):
+            self.mount_account(root / "run/secrets/kubernetes.io/serviceaccount")
+        self.mount_secrets(root)
         etc = root / "etc"
         (etc / "squall").mkdir(parents=True)
         (etc / "hosts").hardlink_to(kubelet.hosts)
         (etc / "nsswitch.conf").write_text("hosts: files\n")
         volume.mkdir(exist_ok=True)
-        [mount] = [each for each in self.container["volumeMounts"] if each["name"] == volume_name]
-        mounts = [root, volume, mount["mountPath"]]
+        mounts = [str(root), str(volume), mount_path]
         self.enter = ["unshare", "--mount", "sh", "-c", ENTER, "-", *mounts]
         threading.Thread(target=self.run, daemon=True).start()
 
     def mount_account(self, folder: Path) -> None:
         api, account = self.kubelet.api, self.item["spec"]["serviceAccountName"]
-        response = api.send("POST", f"{CORE}/serviceaccounts/{account}/token", {"spec": {}})
+        path = f"{self.kubelet.core}/serviceaccounts/{account}/token"
+        response = api.send("POST", path, {"spec": {}})
         folder.mkdir(parents=True)
         (folder / "token").write_text(json.loads(response)["status"]["token"])
         (folder / "ca.crt").write_text(api.certificate.read_text())
-        (folder / "namespace").write_text("default")
+        (folder / "namespace").write_text(self.kubelet.namespace)
         self.environment["KUBERNETES_SERVICE_HOST"] = "127.0.0.1"
         self.environment["KUBERNETES_SERVICE_PORT"] = "6443"
 
-    def value(self, variable: Object) -> str:
-        source = variable.get("valueFrom", {})
+    def mount_secrets(self, root: Path) -> None:
+        """Supports only paths below /run."""
+        secrets = {each["name"]: each.get("secret") for each in self.item["spec"]["volumes"]}
+        for mount in self.container["volumeMounts"]:
+            if secret := secrets[mount["name"]]:
+                folder = root / "run" / Path(mount["mountPath"]).relative_to("/run")
+                folder.mkdir()
+                for key, text in self.kubelet.secret(secret["secretName"]).items():
+                    (folder / key).touch(mode=secret["defaultMode"])
+                    (folder / key).write_text(text)
+
+    def variables(self) -> dict[str, str]:
+        found: dict[str, str] = {}
+        for source in self.container.get("envFrom", []):
+            found |= self.kubelet.secret(source["secretRef"]["name"])
+        for variable in self.container["env"]:
+            if "value" in variable:
+                text = variable["value"]
+                found[variable["name"]] = re.sub(
+                    r"\$\((\w+)\)", lambda name: found.get(name[1], name[0]), text
+                )
+            elif (value := self.value_from(variable["valueFrom"])) is not None:
+                found[variable["name"]] = value
+        return found
+
+    def value_from(self, source: Object) -> str | None:
         if reference := source.get("secretKeyRef"):
-            secret = self.kubelet.api.get(f"{CORE}/secrets/{reference['name']}")
-            return base64.b64decode(secret["data"][reference["key"]]).decode()
-        if reference := source.get("fieldRef"):
-            if reference["fieldPath"] == "spec.nodeName":
-                return str(self.item["spec"]["nodeName"])
-            label = reference["fieldPath"].removeprefix("metadata.labels['").removesuffix("']")
-            return str(self.item["metadata"]["labels"].get(label, ""))
-        return str(variable["value"])
+            secret, key = self.kubelet.secret(reference["name"]), reference["key"]
+            return secret.get(key) if reference.get("optional") else secret[key]
+        field = source["fieldRef"]["fieldPath"]
+        if field == "spec.nodeName":
+            return str(self.item["spec"]["nodeName"])
+        label = field.removeprefix("metadata.labels['").removesuffix("']")
+        return str(self.item["metadata"]["labels"].get(label, ""))
 
     def execute(self, *command: str) -> subprocess.CompletedProcess[str]:
         """Works like `kubectl exec`."""
@@ -136,12 +193,20 @@ class Pod:
             [*self.enter, *command], env=self.environment, capture_output=True, text=True
         )
 
-    def succeeds(self, handler: Object) -> bool:
+    def succeeds(self, handler: Object | None) -> bool:
+        if not handler:
+            return True
         if "exec" in handler:
             return self.execute(*handler["exec"]["command"]).returncode == 0
         ports = {port["name"]: port["containerPort"] for port in self.container["ports"]}
-        admin = http.client.HTTPConnection(self.ip, ports[handler["httpGet"]["port"]], timeout=10)
-        with contextlib.suppress(OSError), contextlib.closing(admin):
+        port = ports[handler["httpGet"]["port"]]
+        admin = http.client.HTTPConnection(self.ip, port, timeout=10)
+        if handler["httpGet"]["scheme"] == "HTTPS":
+            # The kubelet verifies no certificate, and has none.
+            tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+            tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE
+            admin = http.client.HTTPSConnection(self.ip, port, timeout=10, context=tls)
+        with contextlib.suppress(OSError, http.client.HTTPException), contextlib.closing(admin):
             admin.request("GET", handler["httpGet"]["path"])
             return admin.getresponse().status == 200
         return False
@@ -155,11 +220,11 @@ class Pod:
                 self.run_container()
             time.sleep(INTERVAL_SECONDS)
         self.is_gone = True
-        self.kubelet.api.send("DELETE", f"{CORE}/pods/{self.name}?gracePeriodSeconds=0")
+        self.kubelet.api.send("DELETE", f"{self.path}?gracePeriodSeconds=0")
 
     def run_container(self) -> None:
         command = [*self.enter, "entrypoint", *self.container.get("args", ["node"])]
-        with (self.kubelet.folder / f"{self.name}.log").open("a") as log:
+        with self.log.open("a") as log:
             self.process = subprocess.Popen(
                 command, env=self.environment, stdout=log, stderr=log, start_new_session=True
             )
@@ -168,7 +233,7 @@ class Pod:
         self.probe_until_stopped()
         if self.is_running() and self.name not in self.kubelet.broken:
             started = time.monotonic()
-            self.succeeds(self.container["lifecycle"]["preStop"])
+            self.succeeds(self.container.get("lifecycle", {}).get("preStop"))
             self.process.terminate()
             while self.is_running() and time.monotonic() < started + self.grace_seconds:
                 time.sleep(INTERVAL_SECONDS)
@@ -179,11 +244,11 @@ class Pod:
         self.report(is_ready=False)
 
     def probe_until_stopped(self) -> None:
-        probe, has_started, failures = self.container["readinessProbe"], False, 0
+        probe, has_started, failures = self.container.get("readinessProbe", {}), False, 0
         while self.is_running() and not self.is_deleted and self.name not in self.kubelet.broken:
-            has_started = has_started or self.succeeds(self.container["startupProbe"])
+            has_started = has_started or self.succeeds(self.container.get("startupProbe"))
             failures = 0 if has_started and self.succeeds(probe) else failures + 1
-            if failures == (probe["failureThreshold"] if self.is_ready else 0):
+            if failures == (probe.get("failureThreshold") if self.is_ready else 0):
                 self.report(is_ready=not self.is_ready)
             time.sleep(INTERVAL_SECONDS * (2 if self.is_ready else 1))
 
@@ -191,5 +256,5 @@ class Pod:
         now = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
         ready = {"type": "Ready", "status": str(is_ready), "lastTransitionTime": now}
         status = {"phase": "Running", "conditions": [ready]}
-        self.kubelet.api.send("PATCH", f"{CORE}/pods/{self.name}/status", {"status": status})
+        self.kubelet.api.send("PATCH", f"{self.path}/status", {"status": status})
         self.is_ready = is_ready

@@ -11,7 +11,9 @@ import time
 import traceback
 from pathlib import Path
 
-from control_plane import eventually, kubectl
+import releases
+import values
+from control_plane import ControlPlane, eventually, kubectl
 from installation import PACKAGING, SETTLE_SECONDS, Installation
 from kubelet import zone_of
 
@@ -76,7 +78,7 @@ def rollout_of_six(squall: Installation) -> None:
     old, disks = squall.kubelet.pods(), squall.incarnations()
     squall.serving_min = 5
     kubectl("rollout", "restart", "statefulset", "squall")
-    subprocess.run([PACKAGING / "kubernetes/rollout"], check=True, timeout=600)
+    squall.rollout()
     assert all(pod.is_gone for pod in old.values())
     assert squall.incarnations() == disks, "a restart has replaced a member"
 
@@ -193,10 +195,16 @@ def shrinking_without_the_api(squall: Installation) -> None:
     squall.resize(3)
 
 
-# The first three need three pods. Those after `growth` need partitions.
+# Those before `growth` need three pods. Those after it need partitions.
 SCENARIOS = {
     scenario.__name__: scenario
     for scenario in (
+        values.wrong_values,
+        values.rendered_values,
+        releases.plain_yaml,
+        releases.second_release,
+        releases.adoption,
+        releases.adoption_of_the_first_manifest,
         rollout_while_a_pod_is_down,
         lost_volume,
         new_pod_that_leads,
@@ -209,6 +217,11 @@ SCENARIOS = {
         refused_drain,
         interrupted_drain,
         shrinking_without_the_api,
+        releases.upgrade_after_scaling,
+        releases.rollback_after_scaling,
+        releases.upgrade_with_the_autoscaler,
+        releases.larger_volumes,
+        releases.reinstallation,
     )
 }
 
@@ -234,7 +247,6 @@ def fail(folder: Path, logs: Path | None, error: BaseException | None) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser()
     parser.add_argument("--programs", type=Path, default=Path("bin"))
-    parser.add_argument("--manifest", type=Path, default=PACKAGING / "kubernetes/squall.yaml")
     parser.add_argument("--partitions", type=int, default=1, help="of the new cluster")
     parser.add_argument("--logs", type=Path, help="a folder in which to keep the logs")
     parser.add_argument("scenarios", nargs="*", default=SCENARIOS, help=", ".join(SCENARIOS))
@@ -246,15 +258,20 @@ def main() -> None:
         threading.excepthook = lambda thread: fail(folder, arguments.logs, thread.exc_value)
         try:
             programs = arguments.programs.resolve()
-            squall = Installation(folder, programs, arguments.manifest, arguments.partitions)
+            squall = Installation(ControlPlane(folder), programs, "default", "squall", "squall")
+            squall.values["settings"]["partitions"] = arguments.partitions
+            print(squall.helm("install"))
+            squall.start_client()
             for name in arguments.scenarios:
                 print(f"-- {name}")
                 squall.client.pause_seconds_max = squall.client.failures = 0
+                started = time.monotonic()
                 SCENARIOS[name](squall)
                 squall.serving_min = 2
                 squall.wait_for_writes()
                 squall.kvctl("squall-1", "check")
                 pause, failures = squall.client.pause_seconds_max, squall.client.failures
+                print(f"took {time.monotonic() - started:.0f} s", end="; ")
                 print(f"writes paused for at most {pause:.1f} s, and {failures} failed")
         except Exception as error:
             fail(folder, arguments.logs, error)
