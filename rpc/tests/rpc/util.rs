@@ -1,8 +1,6 @@
 //! What the scenarios share: identities, a handler with a few useful methods, and a peer that
 //! writes raw bytes.
 
-#![allow(dead_code, reason = "each scenario uses its part")]
-
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicUsize, Ordering};
