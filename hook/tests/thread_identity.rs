@@ -156,26 +156,32 @@ fn thread_locals_of_libraries_loaded_later_start_afresh_too() {
 #[test]
 fn errno_and_the_thread_identity_are_the_fibers_own() {
     on_one_worker(|| {
-        let ids: Vec<_> = (1..=10)
+        const FIBERS: u32 = 10;
+        let started = Arc::new(AtomicU32::new(0));
+        let fibers: Vec<_> = (1..=FIBERS as i32)
             .map(|errno| {
+                let started = Arc::clone(&started);
                 squall_hook::spawn(move || {
                     // SAFETY: errno's address is valid for the fiber.
                     unsafe { *libc::__errno_location() = errno };
                     let id = thread::current().id();
-                    thread::sleep(Duration::from_millis(2));
+                    // All others set their errno, and are alive, before any reads its own.
+                    started.fetch_add(1, Ordering::SeqCst);
+                    while started.load(Ordering::SeqCst) < FIBERS {
+                        thread::sleep(Duration::from_millis(1));
+                    }
                     assert_eq!(id, thread::current().id());
                     // SAFETY: as above.
                     assert_eq!(unsafe { *libc::__errno_location() }, errno);
                     // SAFETY: no arguments.
-                    (format!("{id:?}"), unsafe { libc::pthread_self() })
+                    (id, unsafe { libc::pthread_self() })
                 })
             })
-            .map(|handle| handle.join().unwrap())
             .collect();
-        let mut names: Vec<_> = ids.iter().map(|(name, _)| name.clone()).collect();
-        names.sort();
-        names.dedup();
-        assert_eq!(names.len(), 10, "two fibers had the same std thread id");
+        let (ids, pthreads): (HashSet<_>, HashSet<_>) =
+            fibers.into_iter().map(|fiber| fiber.join().unwrap()).unzip();
+        assert_eq!(ids.len(), FIBERS as usize, "two fibers had the same std thread id");
+        assert_eq!(pthreads.len(), FIBERS as usize, "two fibers had the same `pthread_self`");
     });
 }
 
