@@ -60,7 +60,7 @@ fn doctor_and_metrics_follow_growth_a_loss_and_its_repair() {
     cluster.start_node_to_join(4);
     cluster.kvctl_ok(&["member", "add", "4"]);
     let overview = cluster.wait_for_overview("the new node has its share", |view| {
-        view.is_balanced() && view.node(4).is_some_and(|node| node.replicas > 0)
+        view.is_balanced() && view.node(4).is_some_and(|node| node.replicas > 1)
     });
 
     // Node 4 is a learner of the root, and some nodes lack a partition.
