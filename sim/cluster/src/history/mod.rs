@@ -1,12 +1,11 @@
-//! The clients' operations by key, and the model of a key for the linearizability check.
+//! The clients' operations by key. `search.rs` checks that those of one key are linearizable.
+
+mod search;
 
 use crate::lock;
-use squall_sim::linearizability::{self, Entry, Model, Verdict};
+use squall_sim::linearizability::{Entry, Verdict};
 use std::collections::BTreeMap;
 use std::sync::Mutex;
-
-/// Step limit of the search, per key.
-const STEPS_MAX: u64 = 3_000_000;
 
 /// Each write uses a unique token, so a value identifies the writes that made it.
 pub type Token = u32;
@@ -35,43 +34,6 @@ pub fn encode(token: Token) -> String {
 pub fn decode(value: &[u8]) -> Option<Vec<Token>> {
     let text = core::str::from_utf8(value).ok()?.strip_suffix(',')?;
     text.split(',').map(|token| token.parse().ok()).collect()
-}
-
-struct Key;
-
-impl Model for Key {
-    type State = Option<Vec<Token>>;
-    type Operation = Operation;
-
-    fn initial(&self) -> Self::State {
-        None
-    }
-
-    fn step(&self, state: &Self::State, operation: &Operation) -> Option<Self::State> {
-        match operation {
-            Operation::Get(seen) => (seen == state).then(|| state.clone()),
-            Operation::Set(token) => Some(Some(vec![*token])),
-            Operation::SetIfAbsent(token, received) => {
-                let sets = state.is_none();
-                let next = if sets { Some(vec![*token]) } else { state.clone() };
-                received.is_none_or(|received| received == sets).then_some(next)
-            }
-            Operation::Append(token, received) => {
-                let mut tokens = state.clone().unwrap_or_default();
-                tokens.push(*token);
-                let length: usize = tokens.iter().map(|token| encode(*token).len()).sum();
-                received.is_none_or(|received| received == length as u64).then_some(Some(tokens))
-            }
-            Operation::Swap(seen, token, received) => {
-                let swaps = state.as_ref() == Some(seen);
-                let next = if swaps { Some(vec![*token]) } else { state.clone() };
-                received.is_none_or(|received| received == swaps).then_some(next)
-            }
-            Operation::Delete(received) => {
-                received.is_none_or(|received| received == state.is_some()).then_some(None)
-            }
-        }
-    }
 }
 
 /// A key's operations, each with its client.
@@ -132,7 +94,7 @@ impl History {
         for (key, of_key) in &recorded.keys {
             let entries: Vec<Entry<Operation>> =
                 of_key.iter().map(|(_, entry)| entry.clone()).collect();
-            match linearizability::check(&Key, &entries, STEPS_MAX) {
+            match search::check(&entries) {
                 Verdict::Linearizable => {}
                 Verdict::Undecided => undecided.push(key.clone()),
                 Verdict::Illegal { longest } => illegal.push(explain(key, of_key, &longest)),
