@@ -22,7 +22,7 @@ use squall_client::admin_client::ClusterSource;
 use squall_kvserver::config::ClusterConfig;
 use squall_sim::{Host, Process, World};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::{self, sleep};
 use std::time::Duration;
 
@@ -50,7 +50,8 @@ pub struct Backups {
     /// The bucket's content at several moments, in order.
     copies: Mutex<Vec<(Duration, Objects)>>,
     faults_ended: AtomicBool,
-    had_two_archivers: AtomicBool,
+    /// When a second archiver has first run.
+    second_archiver_at: OnceLock<Duration>,
     failures: Mutex<Vec<String>>,
 }
 
@@ -81,7 +82,7 @@ impl Backups {
             schedule,
             copies: Mutex::default(),
             faults_ended: AtomicBool::new(false),
-            had_two_archivers: AtomicBool::new(false),
+            second_archiver_at: OnceLock::new(),
             failures: Mutex::default(),
         });
         backups.spawn(Self::supervise);
@@ -125,7 +126,7 @@ impl Backups {
             }
             ArchiveFault::Second(time) => {
                 self.world.count_fault("second archiver");
-                self.had_two_archivers.store(true, Relaxed);
+                self.second_archiver_at.get_or_init(|| self.world.now());
                 let process = self.start_archiver(&self.hosts[1]);
                 self.later(time, move |_| process.kill());
             }
@@ -166,7 +167,7 @@ impl Backups {
             // The gap from a fault lasts until the next snapshot, which may follow the present.
             if may_be_in_gap && self.is_beyond(present) {
                 (present, may_be_in_gap) = (now(), false);
-            } else if self.begins_after(present) {
+            } else if self.has_expired(present) {
                 // A short retention has deleted it between two attempts.
                 present = now();
             }
@@ -178,8 +179,9 @@ impl Backups {
         }
         self.copy_bucket();
         let (copies, states) = (std::mem::take(&mut *lock(&self.copies)), checker.all_states());
-        let (retention, had_two) = (self.schedule.retention, self.had_two_archivers.load(Relaxed));
-        let restorer = Restorer::new(&self.world, states, retention, clocks, had_two, lists);
+        let (retention, second_at) =
+            (self.schedule.retention, self.second_archiver_at.get().copied());
+        let restorer = Restorer::new(&self.world, states, retention, clocks, second_at, lists);
         for name in self.bucket.all_names().iter().filter_map(|name| LogName::parse(name)) {
             if let Err(violation) = restorer.check_complete(name.group, name.last, name.until_ms) {
                 return vec![format!("{name} is wrongly named: {violation}")];
@@ -215,11 +217,13 @@ impl Backups {
         matches!((point, newest_ms), (Point::At(ms), Some(newest_ms)) if newest_ms > ms)
     }
 
-    /// Whether the archive can restore only later times than `point`.
-    fn begins_after(&self, point: Point) -> bool {
+    /// Whether `point` is older than the retention's age, and the archive has only later times.
+    fn has_expired(&self, point: Point) -> bool {
+        let Point::At(ms) = point else { return false };
+        let is_old = ms + self.schedule.retention.age.as_millis() as u64 <= unix_ms();
         let lineage = self.open(self.bucket.objects()).lineage(None);
         let oldest_ms = lineage.ok().and_then(|lineage| Some(*lineage.times_ms().first()?.start()));
-        matches!((point, oldest_ms), (Point::At(ms), Some(oldest_ms)) if oldest_ms > ms)
+        is_old && oldest_ms.is_some_and(|oldest_ms| oldest_ms > ms)
     }
 
     fn open(&self, objects: Objects) -> Archive {

@@ -31,7 +31,8 @@ pub struct Restorer {
     states: BTreeMap<(GroupId, Index), State>,
     retention: Retention,
     clocks: Clocks,
-    had_two_archivers: bool,
+    /// When a second archiver has first run.
+    second_archiver_at: Option<Duration>,
     lists: Option<Arc<Lists>>,
 }
 
@@ -41,11 +42,11 @@ impl Restorer {
         states: BTreeMap<(GroupId, Index), State>,
         retention: Retention,
         clocks: Clocks,
-        had_two_archivers: bool,
+        second_archiver_at: Option<Duration>,
         lists: Option<Arc<Lists>>,
     ) -> Self {
         let (world, random) = (world.clone(), world.random("restores"));
-        Self { world, random, states, retention, clocks, had_two_archivers, lists }
+        Self { world, random, states, retention, clocks, second_archiver_at, lists }
     }
 
     /// Checks the successive contents of one archive, and returns the first violation.
@@ -53,7 +54,7 @@ impl Restorer {
         let check_all = move || {
             let mut lineage = None;
             for (at, archive) in archives {
-                lineage = (self.check_archive(&archive, lineage.as_ref()))
+                lineage = (self.check_archive(at, &archive, lineage.as_ref()))
                     .map_err(|error| format!("{error:#}, in the archive as of {at:?}"))?;
             }
             Ok(())
@@ -66,6 +67,7 @@ impl Restorer {
     /// Returns `None` while the archive is empty.
     fn check_archive(
         &mut self,
+        at: Duration,
         archive: &Archive,
         earlier: Option<&Lineage>,
     ) -> Result<Option<Lineage>> {
@@ -73,7 +75,7 @@ impl Restorer {
             Err(ArchiveError::Empty(_)) if earlier.is_none() => return Ok(None),
             lineage => lineage?,
         };
-        earlier.map_or(Ok(()), |earlier| self.check_retention(earlier, &lineage))?;
+        earlier.map_or(Ok(()), |earlier| self.check_retention(earlier, &lineage, at))?;
         let catalog = lineage.root();
         let job = || Job { archive, catalog, dir: Path::new(DIR), progress: &|_| () };
         fs::create_dir_all(DIR)?;
@@ -94,8 +96,8 @@ impl Restorer {
         Ok(Some(lineage))
     }
 
-    /// What was restorable stays so, as long as one of the rules keeps it.
-    fn check_retention(&self, earlier: &Lineage, later: &Lineage) -> Result<()> {
+    /// What was restorable stays so, as long as one of the rules keeps it. `later` is from `at`.
+    fn check_retention(&self, earlier: &Lineage, later: &Lineage, at: Duration) -> Result<()> {
         let (count, required) = (later.root().snapshots().len(), self.retention.snapshots);
         ensure!(
             count >= required.min(earlier.root().snapshots().len()),
@@ -104,11 +106,12 @@ impl Restorer {
         if self.clocks == Clocks::Faulty {
             return Ok(());
         }
+        let had_two_archivers = self.second_archiver_at.is_some_and(|second| second <= at);
         let stays_restorable = earlier.newest_ms().is_none() || later.newest_ms().is_some();
-        ensure!(stays_restorable || self.had_two_archivers, "no time is left that all groups have");
+        ensure!(stays_restorable || had_two_archivers, "no time is left that all groups have");
         // The age counts from the newest time that all groups have. A second archiver can lower it.
         let catalogs = earlier.catalogs().chain(later.catalogs());
-        let newest_ms = match self.had_two_archivers {
+        let newest_ms = match had_two_archivers {
             true => catalogs.filter_map(|(_, catalog)| catalog.newest_ms()).max(),
             false => earlier.newest_ms().max(later.newest_ms()),
         };
@@ -120,7 +123,7 @@ impl Restorer {
         let keeps_entries = |(group, catalog): (GroupId, &Catalog)| {
             later.catalog(group).and_then(last_entry) >= last_entry(catalog)
         };
-        let may_end_sooner = self.had_two_archivers && earlier.catalogs().all(keeps_entries);
+        let may_end_sooner = had_two_archivers && earlier.catalogs().all(keeps_entries);
         let end_ms = later.newest_ms().filter(|_| may_end_sooner).unwrap_or(u64::MAX);
         for times_ms in earlier.times_ms() {
             let kept = oldest_ms.max(*times_ms.start())..=end_ms.min(*times_ms.end());
