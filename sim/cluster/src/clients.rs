@@ -35,6 +35,10 @@ pub(crate) struct Traffic {
     pub(crate) has_splits: bool,
     /// Some nodes may have `hot_bytes_max`.
     pub(crate) has_tiers: bool,
+    /// The links are those of one data centre, unless a fault slows them.
+    pub(crate) is_lan: bool,
+    /// A fault has begun that can keep a node from another node, or from a leader.
+    pub(crate) is_disturbed: AtomicBool,
     tokens: AtomicU32,
     /// Replies that a correct cluster never gives.
     pub(crate) invalid_replies: std::sync::Mutex<Vec<String>>,
@@ -51,6 +55,8 @@ impl Traffic {
             stop: AtomicBool::new(false),
             has_splits,
             has_tiers: false,
+            is_lan: false,
+            is_disturbed: AtomicBool::new(false),
             tokens: AtomicU32::new(1),
             invalid_replies: std::sync::Mutex::default(),
         }

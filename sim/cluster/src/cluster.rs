@@ -203,8 +203,6 @@ pub struct Cluster {
     pub has_stops: bool,
     /// The members that `bootstrap` lacks are a standby site.
     pub has_standby: bool,
-    /// The run has partitions, and a fault that can leave a node without the leader of one.
-    pub may_lose_partitions: bool,
     /// The nodes open the Sentinel port and the cluster port.
     pub has_discovery_ports: bool,
 }

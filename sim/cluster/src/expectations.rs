@@ -2,7 +2,9 @@
 
 use crate::clients::{connect, connect_within};
 use crate::cluster::{Cluster, Member};
+use crate::faults::write_within;
 use crate::plan::{Expectation, Target};
+use crate::splits;
 use redis::{Connection, Value, cmd};
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -29,6 +31,8 @@ pub fn check(cluster: &Arc<Cluster>, expectation: Expectation) {
         Expectation::NoElection(time) => no_election(cluster, time),
         Expectation::Readiness => powered(cluster).try_for_each(|member| is_ready(cluster, member)),
         Expectation::FairEviction => eviction_is_fair(cluster),
+        Expectation::CachesOutliveSplit(count) => caches_outlive_split(cluster, count),
+        Expectation::LanProgress(limit) => lan_progresses(cluster, limit),
     };
     if let Err(violation) = verdict {
         cluster.fail(format!("{expectation:?}: {violation}"));
@@ -70,6 +74,49 @@ fn jobs_outlive(cluster: &Arc<Cluster>, node: Target) -> Verdict {
         sleep(POLL);
     }
     Err(format!("of the jobs that were pushed after node {} died, {left:?} are left", doomed.id))?
+}
+
+fn lan_progresses(cluster: &Cluster, limit: Duration) -> Verdict {
+    if cluster.traffic.is_lan && !write_within(cluster, limit) {
+        Err("no write succeeded in that time")?;
+    }
+    Ok(())
+}
+
+fn caches_outlive_split(cluster: &Arc<Cluster>, count: usize) -> Verdict {
+    const SEAL_POLLS: usize = 300;
+    let key = format!("cached-{}", cluster.traffic.token());
+    let mut caches = Vec::new();
+    for member in powered(cluster) {
+        let mut reader = select(cluster, member, SIDE_DATABASE)?;
+        let mut receiver = select(cluster, member, SIDE_DATABASE)?;
+        let id: u64 = cmd("CLIENT").arg("ID").query(&mut receiver)?;
+        cmd("SUBSCRIBE").arg("__redis__:invalidate").exec(&mut receiver)?;
+        cmd("CLIENT").arg(("TRACKING", "ON", "REDIRECT", id)).exec(&mut reader)?;
+        cmd("GET").arg(&key).exec(&mut reader)?;
+        caches.push((member.id, reader, receiver));
+    }
+    let before = cluster.checker.partitions().len();
+    splits::split(cluster, SIDE_DATABASE, count);
+    let is_sealed = |_| {
+        sleep(POLL);
+        cluster.checker.partitions().len() > before
+    };
+    if !(0..SEAL_POLLS).any(is_sealed) {
+        Err("the split does not begin")?;
+    }
+    splits::require_completion(cluster).map_or(Ok(()), Err)?;
+    let member = powered(cluster).next().ok_or("no node has power")?;
+    cmd("SET").arg(&key).arg(1).exec(&mut select(cluster, member, SIDE_DATABASE)?)?;
+    for (id, _reader, mut receiver) in caches {
+        let (_, _, keys): (Value, Value, Option<Vec<String>>) =
+            redis::from_redis_value(receiver.recv_response()?)?;
+        // Over slow links a node may fail to prove in time that it is current.
+        if keys.as_ref().map_or(cluster.traffic.is_lan, |keys| *keys != [key.as_str()]) {
+            Err(format!("node {id} has invalidated {keys:?} instead of {key}"))?;
+        }
+    }
+    Ok(())
 }
 
 fn no_election(cluster: &Cluster, time: Duration) -> Verdict {

@@ -32,8 +32,10 @@ pub(crate) fn probe(traffic: &Traffic, checker: &Checker, world: &World) -> bool
         let key = format!("probe-{}", traffic.token());
         // An error leaves the outcome open, and the key is never used again.
         let _ = if traffic.has_splits && random.chance(0.25) {
-            let probe = if random.chance(0.5) { load_function } else { revoke_user };
-            probe(traffic, &mut connection, &mut random)
+            match random.chance(0.5) {
+                true => load_function(traffic, &mut connection, &mut random),
+                false => revoke_user(traffic, world, &mut connection, &mut random),
+            }
         } else if random.chance(0.5) && checker.level() >= features::REMOVED_VERSIONS {
             watch_absent(traffic, &mut connection, &key, &mut random)
         } else {
@@ -104,9 +106,11 @@ fn load_function(
 }
 
 /// After `OK` a user that has lost a command runs it in no partition. A node that the change has
-/// not reached may rely on its last confirmation of the users, for one second.
+/// not reached may rely on its last confirmation of the users, for one second. Without faults, the
+/// change reaches every node of a LAN in time.
 fn revoke_user(
     traffic: &Traffic,
+    world: &World,
     connection: &mut Connection,
     random: &mut Random,
 ) -> RedisResult<()> {
@@ -114,13 +118,18 @@ fn revoke_user(
     cmd("ACL").arg(("SETUSER", &user, "on", ">word", "~*", "+set")).exec(connection)?;
     cmd("AUTH").arg(&user).arg("word").exec(&mut other)?;
     cmd("ACL").arg(("SETUSER", &user, "-set")).exec(connection)?;
+    let may_be_unreached = !traffic.is_lan || traffic.is_disturbed.load(Relaxed);
+    let until = world.now() + if may_be_unreached { USERS_CONFIRMED_FOR } else { Duration::ZERO };
     for key in SPREAD_KEYS {
-        let mut may_write = || cmd("SET").arg(key).arg(1).exec(&mut other).is_ok();
-        if !may_write() {
-            continue;
+        // Returns when the write was sent, if it has succeeded.
+        let mut write =
+            || Some(world.now()).filter(|_| cmd("SET").arg(key).arg(1).exec(&mut other).is_ok());
+        let mut written = write();
+        if written.is_some_and(|sent| sent < until) {
+            std::thread::sleep(USERS_CONFIRMED_FOR);
+            written = write();
         }
-        std::thread::sleep(USERS_CONFIRMED_FOR);
-        if may_write() {
+        if written.is_some() {
             traffic.fail(format!("user {user} has written {key} after it lost the permission"));
         }
     }

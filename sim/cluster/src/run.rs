@@ -33,6 +33,7 @@ const TINY_SESSIONS: SessionLimits =
 const RECOVERY_MAX: Duration = Duration::from_secs(30);
 /// Time for all nodes to reach the same entry.
 const CATCH_UP_MAX: Duration = Duration::from_secs(60);
+const LAN_LATENCY_MAX: Duration = Duration::from_millis(3);
 
 /// The parameters of a run, apart from its seed.
 #[derive(Debug, Clone)]
@@ -76,7 +77,7 @@ pub struct Report {
     pub events: u64,
     /// Client operations with a known outcome, and with an unknown one.
     pub operations: (u64, u64),
-    /// Keys whose linearizability check reached its step limit.
+    /// Keys whose linearizability check reached its step limit. Each is a failure.
     pub undecided: usize,
     /// Terms that had a leader.
     pub elections: usize,
@@ -111,8 +112,8 @@ pub fn run(seed: u64, options: &Options) -> Report {
     let conditions = Conditions {
         // LAN or WAN latency. The latter causes split votes.
         latency: match random.chance(0.75) {
-            true => random.duration(Duration::from_micros(50)..Duration::from_millis(3)),
-            false => random.duration(Duration::from_millis(3)..Duration::from_millis(30)),
+            true => random.duration(Duration::from_micros(50)..LAN_LATENCY_MAX),
+            false => random.duration(LAN_LATENCY_MAX..Duration::from_millis(30)),
         },
         sync_latency: random.duration(Duration::from_micros(100)..Duration::from_millis(4)),
         preemption: if random.chance(0.5) { 0.0 } else { 0.1 },
@@ -137,10 +138,12 @@ pub fn run(seed: u64, options: &Options) -> Report {
     tuning.has_tiny_limits &= !has_archive(&steps);
     // A forgotten session leaves the outcome of a write unknown.
     tuning.has_tiny_limits &= !steps.iter().any(|step| matches!(step.fault, Fault::Expect(_)));
+    let latency = conditions.latency;
     let simulation = Simulation::new(world_seed).conditions(conditions);
     let simulation = if options.detailed { simulation.detailed() } else { simulation };
     let (nodes, length) = (options.nodes, options.length);
-    let outcome = simulation.run(move |world| scenario(world, nodes, length, &planned, tuning));
+    let outcome =
+        simulation.run(move |world| scenario(world, nodes, length, latency, &planned, tuning));
     let mut failures = outcome.failures;
     // A power loss exposes this only within a few calls, so fail on the write itself.
     if outcome.faults.contains_key(squall_sim::WRITE_AFTER_UNSYNCED_RENAME) {
@@ -155,10 +158,14 @@ pub fn run(seed: u64, options: &Options) -> Report {
     Report { seed, failures, steps, digest, events, simulated, faults, timeline, ..checked }
 }
 
+/// Whether a step is ordinary work rather than a failure.
+fn is_harmless(step: &Step) -> bool {
+    matches!(step.fault, Fault::Split(..) | Fault::StartDivided(_) | Fault::StartTransactions)
+}
+
 fn keeps_leaders(step: &Step) -> bool {
-    use Fault::{Clock, SlowDisk, Split, StartDivided};
-    matches!(step.fault, Clock(..) | SlowDisk(Target::Node(_), ..) | Split(..) | StartDivided(_))
-        || step.fault == Fault::StartTransactions
+    is_harmless(step)
+        || matches!(step.fault, Fault::Clock(..) | Fault::SlowDisk(Target::Node(_), ..))
 }
 
 fn has_archive(steps: &[Step]) -> bool {
@@ -189,7 +196,14 @@ fn make_config(hosts: &[Host], tuning: Tuning) -> ClusterConfig {
     config
 }
 
-fn scenario(world: &World, nodes: u64, length: Duration, steps: &[Step], tuning: Tuning) -> Report {
+fn scenario(
+    world: &World,
+    nodes: u64,
+    length: Duration,
+    latency: Duration,
+    steps: &[Step],
+    tuning: Tuning,
+) -> Report {
     let has_standby = steps.iter().any(|step| step.fault == Fault::SwitchSite);
     let has_spares = !has_standby && steps.iter().any(|step| step.fault.changes_members());
     let initial = if has_standby { 2 * nodes } else { nodes };
@@ -231,7 +245,8 @@ fn scenario(world: &World, nodes: u64, length: Duration, steps: &[Step], tuning:
     let asks_topology =
         |step: &Step| matches!(step.fault, Fault::Expect(Expectation::NoElection(_)));
     const CLIENTS: usize = 6;
-    let traffic = Traffic::new(config, PASSWORD, has_splits).with_tiers(limits.exist());
+    let mut traffic = Traffic::new(config, PASSWORD, has_splits).with_tiers(limits.exist());
+    traffic.is_lan = latency < LAN_LATENCY_MAX;
     let cluster = Arc::new(Cluster {
         world: world.clone(),
         members: members.collect(),
@@ -254,7 +269,6 @@ fn scenario(world: &World, nodes: u64, length: Duration, steps: &[Step], tuning:
         has_lasting_key: AtomicBool::new(false),
         has_stops: steps.iter().any(|step| matches!(step.fault, Fault::Stop(_))),
         has_standby,
-        may_lose_partitions: has_splits && !steps.iter().all(keeps_leaders),
         has_discovery_ports: steps.iter().any(asks_topology),
     });
     if sets_clocks {
@@ -302,8 +316,10 @@ fn scenario(world: &World, nodes: u64, length: Duration, steps: &[Step], tuning:
     let has_lists = !evicts && steps.iter().any(|step| step.fault == Fault::StartTransactions);
     let lists = has_lists.then(|| Arc::new(Lists::new(world, steps)));
     let appenders = lists.clone().map(|lists| Running::start_lists(lists, &cluster));
+    let threatens_leaders = !steps.iter().all(keeps_leaders);
     for step in steps {
         std::thread::sleep(step.at.saturating_sub(world.now()));
+        cluster.traffic.is_disturbed.fetch_or(threatens_leaders && !is_harmless(step), Relaxed);
         inject(&cluster, step.fault);
     }
     std::thread::sleep(length.saturating_sub(world.now()));
@@ -344,6 +360,7 @@ fn scenario(world: &World, nodes: u64, length: Duration, steps: &[Step], tuning:
     failures.extend(invalid_replies);
     let (illegal, undecided) = cluster.traffic.history.check();
     failures.extend(illegal);
+    failures.extend(undecided.iter().map(|key| format!("the history of {key} is undecided")));
     Report {
         failures,
         operations: cluster.traffic.history.counts(),
@@ -377,6 +394,7 @@ fn require_recovery(cluster: &Arc<Cluster>) -> Vec<String> {
     let (others, majority) = &draw_majority(cluster);
     let some: Vec<&Host> = others.iter().map(|member| &member.host).collect();
     let rest: Vec<&Host> = majority.iter().map(|member| &member.host).collect();
+    cluster.traffic.is_disturbed.store(true, Relaxed);
     world.partition(&some, &rest);
     let ids = |members: &[&Arc<Member>]| members.iter().map(|member| member.id).collect::<Vec<_>>();
     world.note(format!("nodes {:?} are on their own, without {:?}", ids(majority), ids(others)));

@@ -36,10 +36,11 @@ pub fn split(cluster: &Arc<Cluster>, database: u8, count: usize) {
 }
 
 /// Requires that each node with power writes and reads keys within `limit`, in all partitions that
-/// have a majority with power. Each has that time for itself, since they are tried in turn.
+/// have a majority with power.
 pub fn expect_service(cluster: &Cluster, limit: Duration) {
-    for member in cluster.working().into_iter().filter(|member| member.host.is_up()) {
-        let (id, until) = (member.id, cluster.world.now() + limit);
+    let until = cluster.world.now() + limit;
+    let expect_of = |member: &Member| {
+        let id = member.id;
         while let Err(error) = use_all_partitions(cluster, member) {
             if cluster.world.now() > until {
                 return cluster.fail(format!("node {id} serves no keys for {limit:?}: {error}"));
@@ -47,9 +48,14 @@ pub fn expect_service(cluster: &Cluster, limit: Duration) {
             std::thread::sleep(POLL);
         }
         if cluster.world.now() > until {
-            return cluster.fail(format!("node {id} took more than {limit:?} to serve keys"));
+            cluster.fail(format!("node {id} took more than {limit:?} to serve keys"));
         }
-    }
+    };
+    std::thread::scope(|scope| {
+        for member in cluster.working().into_iter().filter(|member| member.host.is_up()) {
+            scope.spawn(move || expect_of(member));
+        }
+    });
 }
 
 fn use_all_partitions(cluster: &Cluster, member: &Member) -> RedisResult<()> {

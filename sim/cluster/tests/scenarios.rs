@@ -133,6 +133,7 @@ scenarios! {
     archive_of_splits;
     archiver_killed;
     bucket_outages;
+    caches_through_splits;
     chained;
     churn;
     clock_years_ahead;

@@ -157,6 +157,12 @@ pub enum Expectation {
     /// `expect fair eviction`: a cache in database 0 must not evict the hot keys of database 3. A
     /// run with this step has no other keys with a lifetime.
     FairEviction,
+    /// `expect caches to outlive a split into COUNT`: splits database 3 while a client of each node
+    /// tracks a key. On a LAN, no node may invalidate all keys.
+    CachesOutliveSplit(usize),
+    /// `expect progress within TIME on a LAN`: as [`Fault::ExpectProgress`], in the seeds with fast
+    /// links.
+    LanProgress(Duration),
 }
 
 /// A fault of the backup process or its bucket, with its syntax in scenario files.
@@ -221,6 +227,7 @@ impl Fault {
     /// Returns whether the run has partitions.
     pub fn divides(&self) -> bool {
         matches!(self, Fault::Split(..) | Fault::StartDivided(_))
+            || matches!(self, Fault::Expect(Expectation::CachesOutliveSplit(_)))
     }
 }
 
@@ -620,6 +627,12 @@ impl fmt::Display for Fault {
             }
             Expect(Expectation::Readiness) => f.write_str("expect readiness"),
             Expect(Expectation::FairEviction) => f.write_str("expect fair eviction"),
+            Expect(Expectation::CachesOutliveSplit(count)) => {
+                write!(f, "expect caches to outlive a split into {count}")
+            }
+            Expect(Expectation::LanProgress(limit)) => {
+                write!(f, "expect progress within {} on a LAN", time(limit))
+            }
             Churn(span) => write!(f, "churn for {}", time(span)),
             PowerOffAll(span) => write!(f, "power-off all for {}", time(span)),
             Pause(node, span) => write!(f, "pause {node} for {}", time(span)),
@@ -784,6 +797,12 @@ fn parse_step(line: &str) -> Option<Step> {
         }
         ["expect", "readiness"] => Expect(Expectation::Readiness),
         ["expect", "fair", "eviction"] => Expect(Expectation::FairEviction),
+        ["expect", "caches", "to", "outlive", "a", "split", "into", count] => {
+            Expect(Expectation::CachesOutliveSplit(count.parse().ok()?))
+        }
+        ["expect", "progress", "within", time, "on", "a", "LAN"] => {
+            Expect(Expectation::LanProgress(parse_time(time)?))
+        }
         ["churn", "for", time] => Churn(parse_time(time)?),
         ["unlink", one, other, "for", time] => {
             Unlink(parse_target(one)?, parse_target(other)?, parse_time(time)?)

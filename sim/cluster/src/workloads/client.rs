@@ -6,6 +6,7 @@ use crate::cluster::Cluster;
 use redis::{Connection, RedisResult, Value, cmd};
 use squall_sim::Random;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// Longer than most faults: each unknown outcome weakens the checks.
@@ -108,6 +109,17 @@ impl Client {
         Ok(&mut self.connection.insert((connection, self.database)).0)
     }
 
+    /// Whether the node may refuse the keys of this request, because it knows no feature level 7.
+    fn may_not_cross(&self) -> bool {
+        self.crosses_slots && self.cluster.checker.allows_cross_slot_error()
+    }
+
+    /// A partition whose leader the node does not reach counts as having no scripts.
+    fn may_miss_scripts(&self) -> bool {
+        let Cluster { checker, traffic, .. } = &*self.cluster;
+        traffic.is_disturbed.load(Relaxed) && !checker.partitions().is_empty()
+    }
+
     /// Returns the outcome of the last command.
     fn pipeline(&mut self, commands: &[&[&str]]) -> Verdict<Outcome> {
         let failure = match self.open().map(|connection| exchange(connection, commands)) {
@@ -115,11 +127,10 @@ impl Client {
             Ok(Err(error)) => match (error.code(), error.detail().unwrap_or_default()) {
                 (Some("BUSYGROUP"), _) => return Ok(Ok(Value::Okay)),
                 (_, text) if text.contains("unlike its draft") => return Err(error.to_string()),
-                // A node that was cut off from the start may not know the cluster's feature level.
-                (Some("CROSSSLOT"), _) if self.crosses_slots => Failure::Refused,
+                (Some("CROSSSLOT"), _) if self.may_not_cross() => Failure::Refused,
                 (None | Some("UNCERTAIN"), _) => Failure::Unknown,
                 (Some("CLUSTERDOWN" | "TRYAGAIN" | "DISKFULL"), _) => Failure::Refused,
-                (Some("NOSCRIPT"), _) if self.cluster.may_lose_partitions => Failure::Refused,
+                (Some("NOSCRIPT"), _) if self.may_miss_scripts() => Failure::Refused,
                 (_, text) if text.contains("too long to have been kept") => Failure::Unknown,
                 (_, text) if text.contains("needs feature level") => Failure::Refused,
                 (_, text) if text.contains("script-steps-max") => Failure::Refused,

@@ -3,7 +3,7 @@
 //! A worker runs on its node's host, so the node sees the end of the connection before it could
 //! reply. Over a network that end may be late, and the element is then lost, as in Redis.
 
-use super::client::{Client, words};
+use super::client::{Client, parts, words};
 use super::{Verdict, Workload, lock};
 use crate::cluster::{Cluster, Member};
 use redis::cmd;
@@ -61,6 +61,31 @@ impl Queue {
             }
         };
         Ok(found.into_iter().filter(|word| JOBS.contains(&word.as_str())).collect())
+    }
+
+    /// Checks that `BLMOVE` and a consumer group have kept the jobs that have not returned. The
+    /// group delivers its other jobs for that.
+    fn check_kept(self, key: &str, client: &mut Client) -> Verdict {
+        let mut read = |commands: [&[&str]; 2]| {
+            parts::<2>(&client.retry(|client| client.transaction(&commands))?)
+        };
+        match self {
+            Queue::List | Queue::Sorted => {}
+            Queue::Move => {
+                let moved = format!("{{{key}}}-moved");
+                let mut jobs =
+                    read([&["LRANGE", key, "0", "-1"], &["LRANGE", &moved, "0", "-1"]])?.concat();
+                jobs.sort();
+                require!(jobs == JOBS, "{key} and its destination have the jobs {jobs:?}");
+            }
+            Queue::Group => {
+                let deliver = ["XREADGROUP", "GROUP", "g", "last", "STREAMS", key, ">"];
+                let [_, pending] = read([&deliver, &["XPENDING", key, "g"]])?;
+                let count = JOBS.len().to_string();
+                require!(pending.first() == Some(&count), "{key} has lost a job: {pending:?}");
+            }
+        }
+        Ok(())
     }
 }
 
@@ -153,6 +178,7 @@ impl Workload for Leavers {
                 "workers of node {} left {queue:?} {key} without a job, and it has {ready:?}",
                 member.id
             );
+            queue.check_kept(&key, client)?;
         }
         Ok(())
     }

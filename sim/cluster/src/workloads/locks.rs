@@ -1,7 +1,7 @@
 //! A lock with fencing numbers, made of scripts. Also scripts that a limit stops, and random
 //! commands for the comparison of replicas. The scripts declare no keys, and all have one hash tag.
 
-use super::client::{Client, Failure, words};
+use super::client::{Client, Failure, Outcome, words};
 use super::{LIMIT_STEPS, Verdict, Workload, lock};
 use redis::Value;
 use std::collections::BTreeSet;
@@ -48,15 +48,20 @@ impl Fences {
 }
 
 #[derive(Default)]
-pub(super) struct Locks(Mutex<Fences>);
+pub(super) struct Locks {
+    fences: Mutex<Fences>,
+    /// The digests of the loaded scripts whose `EVALSHA` was refused, perhaps with `NOSCRIPT`.
+    refused: Mutex<Vec<String>>,
+}
 
 impl Locks {
     /// Takes the lock by `EVAL` or `EVALSHA`, and releases it.
-    fn hold(&self, client: &mut Client, command: &str, script: &str) -> Verdict {
-        let (holder, before) = (client.token(), lock(&self.0).latest());
-        match client.call(&[command, script, "0", &holder])? {
-            Ok(Value::Int(fence)) => {
-                lock(&self.0).grant(fence, before)?;
+    fn hold(&self, client: &mut Client, command: &str, script: &str) -> Verdict<Outcome> {
+        let (holder, before) = (client.token(), lock(&self.fences).latest());
+        let outcome = client.call(&[command, script, "0", &holder])?;
+        match &outcome {
+            &Ok(Value::Int(fence)) => {
+                lock(&self.fences).grant(fence, before)?;
                 client.pause(300);
                 if let Ok(Value::Int(latest)) = client.call(&["EVAL", RELEASE, "0", &holder])? {
                     require!(
@@ -67,9 +72,9 @@ impl Locks {
             }
             Ok(Value::Nil) | Err(Failure::Refused) => {}
             Ok(reply) => return Err(format!("the lock's script returned {reply:?}")),
-            Err(Failure::Unknown) => lock(&self.0).unknown += 1,
+            Err(Failure::Unknown) => lock(&self.fences).unknown += 1,
         }
-        Ok(())
+        Ok(outcome)
     }
 }
 
@@ -93,17 +98,25 @@ impl Workload for Locks {
                 let script = format!("{ACQUIRE} -- {}", client.token());
                 let Ok(digest) = client.call(&["SCRIPT", "LOAD", &script])? else { return Ok(()) };
                 client.change_node();
-                self.hold(client, "EVALSHA", &words(&digest).concat())
+                let digest = words(&digest).concat();
+                if self.hold(client, "EVALSHA", &digest)? == Err(Failure::Refused) {
+                    lock(&self.refused).push(digest);
+                }
+                Ok(())
             }
-            _ => self.hold(client, "EVAL", ACQUIRE),
+            _ => self.hold(client, "EVAL", ACQUIRE).map(drop),
         }
     }
 
     fn check(&self, client: &mut Client) -> Verdict {
+        for digest in std::mem::take(&mut *lock(&self.refused)) {
+            let ran = client.retry(|client| self.hold(client, "EVALSHA", &digest));
+            ran.map_err(|error| format!("the loaded script {digest} does not run: {error}"))?;
+        }
         let exists = client.retry(|client| client.call(&["EXISTS", "{m}unseen-undone"]))?;
         require!(exists == Value::Int(0), "a script that hit its limit has left a key");
         let counter = client.retry(|client| client.call(&["GET", "{m}fence"]))?;
-        lock(&self.0).check(words(&counter).concat().parse().unwrap_or(0))
+        lock(&self.fences).check(words(&counter).concat().parse().unwrap_or(0))
     }
 }
 
