@@ -32,8 +32,9 @@ spec:
 """
 
 
-def is_helm_3() -> bool:
-    return helm("version", "--short").startswith("v3.")
+def force_conflicts() -> list[str]:
+    """Returns the option that lets Helm 4 change a field which `kubectl scale` has set."""
+    return [] if helm("version", "--short").startswith("v3.") else ["--force-conflicts"]
 
 
 def certificates(folder: Path, names: list[str]) -> dict[str, str]:
@@ -170,23 +171,19 @@ def adoption_of_the_first_manifest(squall: Installation) -> None:
 
 
 def upgrade_after_scaling(squall: Installation) -> None:
-    # Helm 4 changes a field that `kubectl scale` has set only with this option.
-    force = [] if is_helm_3() else ["--force-conflicts"]
     squall.resize(5)
     old = squall.kubelet.pods()
     squall.values["settings"]["slowlog_entries_max"] = 1_000_000
     squall.helm("upgrade", "--wait")
     squall.assert_untouched(*old.values())
 
-    if force:
-        assert_refused(lambda: squall.helm("upgrade", replicas=4), "conflict")
-    squall.helm("upgrade", *force, replicas=4)
+    squall.helm("upgrade", *force_conflicts(), replicas=4)
     squall.wait_for_size(4)
     assert not (old["squall-5"].volume / "node-5").exists(), "it was not drained"
 
     squall.resize(5)
     old = squall.kubelet.pods()
-    assert "That is its present size" in squall.helm("upgrade", *force, replicas=4)
+    assert "That is its present size" in squall.helm("upgrade", *force_conflicts(), replicas=4)
     # Without the value, the default must not apply.
     squall.helm("upgrade")
     squall.assert_untouched(*old.values())
@@ -201,13 +198,10 @@ def rollback_after_scaling(squall: Installation) -> None:
     for _ in range(2):
         squall.helm("upgrade")
     squall.resize(6)
-    if is_helm_3():
-        helm("rollback", "squall")
-        squall.wait_for_size(5)
-    else:
-        assert_refused(lambda: helm("rollback", "squall"), "conflict")
-        squall.helm("upgrade")
-        squall.wait_for_size(6)
+    pod = squall.kubelet.pods()["squall-6"]
+    helm("rollback", "squall", *force_conflicts())
+    squall.wait_for_size(5)
+    assert not (pod.volume / "node-6").exists(), "it was not drained"
 
 
 def upgrade_with_the_autoscaler(squall: Installation) -> None:
