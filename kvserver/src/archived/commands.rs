@@ -90,8 +90,9 @@ fn writes_of(batch: &Batch) -> impl Iterator<Item = (u64, &Call)> {
             database = index.and_then(|index| index.try_into().ok()).unwrap_or(database);
             return None;
         }
-        let is_listed = !call.spec.has(flag::TRANSACTION | flag::READONLY | flag::ACROSS);
-        let is_listed = is_listed && !matches!(call.spec.name, "listen" | "remember");
+        let is_listed = call.spec.action.may_write()
+            && !call.spec.has(flag::TRANSACTION | flag::READONLY | flag::ACROSS)
+            && !matches!(call.spec.name, "listen" | "remember");
         is_listed.then_some((database, call))
     })
 }
@@ -114,13 +115,25 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn writes_of_an_import_have_the_database_that_it_selects() {
-        let words = |line: &'static str| Vec::from_iter(line.split(' ').map(Bytes::from));
-        let commands = Vec::from(["DEL a", "IMPORT SELECT 2", "EXISTS b", "DEL b"].map(words));
+    /// Returns the name and database of each command that is listed for an entry with these.
+    fn listed(lines: &[&'static str]) -> Vec<(&'static str, u64)> {
+        let words = |line: &&'static str| Vec::from_iter(line.split(' ').map(Bytes::from));
+        let commands = lines.iter().map(words).collect();
         let entry = Proposal { commands, ..Proposal::tick(1) }.encode();
         let mut listed = Vec::new();
         list(&entry, &mut |command| listed.push((command.name, command.database))).unwrap();
-        assert_eq!(listed, [("del", 0), ("del", 2)]);
+        listed
+    }
+
+    #[test]
+    fn writes_of_an_import_have_the_database_that_it_selects() {
+        let lines = ["DEL a", "IMPORT SELECT 2", "EXISTS b", "DEL b"];
+        assert_eq!(listed(&lines), [("del", 0), ("del", 2)]);
+    }
+
+    #[test]
+    fn commands_that_never_write_are_omitted() {
+        let lines = ["ASKING", "ECHO a", "FUNCTION DUMP", "TIME", "EVAL return 0", "ACL DELUSER u"];
+        assert_eq!(listed(&lines), [("eval", 0), ("acl|deluser", 0)]);
     }
 }

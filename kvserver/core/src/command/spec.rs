@@ -45,6 +45,12 @@ impl Action {
     pub fn is_of_store(&self) -> bool {
         self.query.is_some() || self.update.is_some()
     }
+
+    /// Whether some call of it changes the replicated state.
+    #[doc(hidden)]
+    pub fn may_write(&self) -> bool {
+        self.update.is_some()
+    }
 }
 
 /// A command of the table.
