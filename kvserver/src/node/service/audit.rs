@@ -118,7 +118,11 @@ impl RpcAudit {
         };
         audit
             .add_calls(&Requester { failures: &failures, ..*requester }, calls.iter().zip(replies));
-        let is_data = |call: &&Call| call.spec.has(flag::WRITE) && !call.spec.has(flag::IMPORT);
+        let is_data = |call: &&Call| {
+            // An undo writes with scripts. Those without keys only read the cluster's figures.
+            let is_script = call.spec.has(flag::LUA) && call.keys().next().is_some();
+            is_script || (call.spec.has(flag::WRITE) && !call.spec.has(flag::IMPORT))
+        };
         if is_import && let count @ 1.. = calls.iter().filter(is_data).count() as u64 {
             let failed = calls.iter().zip(replies).find(|(_, reply)| reply.is_error());
             let outcome = failed

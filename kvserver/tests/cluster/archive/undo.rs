@@ -55,6 +55,15 @@ fn work(mut redis: Redis, name: &str, rounds: &AtomicU64, is_done: &AtomicBool) 
     taken
 }
 
+#[test]
+fn undo_has_a_line_in_the_audit_log() {
+    let archive = Archive::encrypted();
+    let (cluster, _archiver) = start(&archive, 1, &[crate::audit::ON]);
+    cluster.redis(1).run("SET a 1;FLUSHALL");
+    cluster.kvctl_ok(&["backup", "undo", &entry_of(&cluster, &archive, "flushall")]);
+    crate::audit::expect(&cluster, 1, serde_json::json!({ "event": "import", "outcome": "ok" }));
+}
+
 fn undo_under_load(partitions: &str, splits_meanwhile: bool) {
     let archive = Archive::encrypted();
     let (cluster, _archiver) = start(&archive, 3, &[partitions]);
