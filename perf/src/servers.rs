@@ -243,7 +243,7 @@ impl Store {
         Ok(Self { kind, program: program.into(), nodes, password, folder })
     }
 
-    /// Starts another Squall node, which waits for `kvctl member add`. Returns its number.
+    /// Starts another Squall node, which waits for `kvctl node add`. Returns its number.
     #[doc(hidden)]
     pub fn start_joining_node(&mut self, options: &Options) -> Result<usize> {
         let number = self.nodes.len();

@@ -141,7 +141,7 @@ impl Display for Obstacle {
                  {partitions_max} partitions: raise partition_bytes_max, or delete data"
             ),
             Obstacle::UnknownNode { node } => {
-                write!(f, "node {node} is not a member: `kvctl member list` shows the members")
+                write!(f, "node {node} is not a member: `kvctl node list` shows the members")
             }
         }
     }

@@ -20,7 +20,7 @@ fn kvctl(cluster: &Cluster, arguments: &[&str]) -> Value {
     serde_json::from_str(&out).unwrap()
 }
 
-/// Formats `kvctl member list` as `1 voter, 2 voter, 4 learner`.
+/// Formats `kvctl node list` as `1 voter, 2 voter, 4 learner`.
 fn members(cluster: &Cluster) -> String {
     let list = kvctl(cluster, &["member", "list"]);
     let members = list["members"].as_array().unwrap().iter();

@@ -94,10 +94,10 @@ pub fn run(connection: &mut Connection, command: ClusterCommand, args: &[Bytes])
         // No slot ever migrates.
         ClusterCommand::Asking => Ok(Frame::OK),
         ClusterCommand::Change if cluster.routing.is_divided(0) => Err(Frame::error(
-            "ERR Raft manages this cluster: use `kvctl member` or `kvctl database split`",
+            "ERR Raft manages this cluster: use `kvctl node` or `kvctl database split`",
         )),
         ClusterCommand::Change => Err(Frame::error(
-            "ERR Raft manages this cluster, which has one shard: use `kvctl member` or `kvctl \
+            "ERR Raft manages this cluster, which has one shard: use `kvctl node` or `kvctl \
              transfer`",
         )),
         ClusterCommand::Empty => Ok(Frame::EMPTY),

@@ -48,9 +48,9 @@ pub fn run(connection: &mut Connection, command: SentinelCommand, args: &[Bytes]
     let topology = cluster.status.topology();
     let is_named = args.get(2).is_some_and(|name| *name == topology.sentinel_name);
     match command {
-        SentinelCommand::Change => Err(Frame::error(
-            "ERR Raft manages this cluster: use `kvctl transfer` or `kvctl member`",
-        )),
+        SentinelCommand::Change => {
+            Err(Frame::error("ERR Raft manages this cluster: use `kvctl transfer` or `kvctl node`"))
+        }
         SentinelCommand::Myid => Ok(topology.node_name(topology.own_id).into()),
         SentinelCommand::Masters => Ok(array![describe_master(&confirmed())]),
         SentinelCommand::MasterAddress if !is_named => Ok(Frame::NilArray),

@@ -93,7 +93,7 @@ impl Replication for NodeReplication {
     }
 }
 
-/// Has a group's leader serve a request of `kvctl member`. Returns the members as it sees them.
+/// Has a group's leader serve a request of `kvctl node`. Returns the members as it sees them.
 fn call_leader(
     handle: &GroupHandle,
     action: Action,

@@ -1,5 +1,5 @@
-//! Offers the keys of a view one by one, as they are at a later time. `kvctl backup bring-back`
-//! reads a backup with it.
+//! Offers the keys of a view one by one, as they are at a later time. `kvctl restore` reads a
+//! backup with it.
 
 use alloc::vec::Vec;
 

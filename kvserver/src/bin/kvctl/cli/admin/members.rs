@@ -1,4 +1,4 @@
-//! `kvctl member` and `kvctl transfer`: list and change the members, and transfer leadership.
+//! `kvctl node` and `kvctl transfer`: list and change the members, and transfer leadership.
 
 use std::io::{self, Write};
 use std::net::SocketAddr;
@@ -63,7 +63,7 @@ pub enum Member {
     /// If a database is split, first run `kvctl node drain ID --wait`. Otherwise each of the node's
     /// partitions is one replica short until re-replication has finished.
     Remove {
-        /// The member's id, as in `kvctl member list`. The configuration file counts from 0, so its
+        /// The member's id, as in `kvctl node list`. The configuration file counts from 0, so its
         /// node1… lines describe node 2.
         id: u64,
         /// Remove it even if the remaining voters have no quorum. The cluster is then unavailable

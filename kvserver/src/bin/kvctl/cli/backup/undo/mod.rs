@@ -130,7 +130,7 @@ impl Undo {
         ensure!(
             copied_keys.is_empty(),
             "the undo does not repair what later writes have made of these keys in other \
-             partitions; name those writes too, or get the old values with `kvctl backup restore`"
+             partitions; name those writes too, or get the old values with `kvctl restore`"
         );
         Ok(code)
     }
