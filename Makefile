@@ -56,10 +56,10 @@ run:
 test:
 	cargo test --workspace
 
-# The tests that `make test` ignores because they take long, except those of the next two targets.
+# The tests that `make test` ignores because they take long, except those with their own target.
 test-long:
 	cargo test --workspace --tests -- --ignored --skip scenario:: --skip upgrade::million \
-		--skip upgrade::each_node
+		--skip upgrade::each_node --skip soak_of_the_store
 
 # A million keys that each commit of RELEASED has written are upgraded and split under load.
 # A release with partitions is also upgraded during splits; 52d8693 has none.
@@ -187,6 +187,13 @@ allocators glibc:
 soak:
 	cargo build -p squall-hook --example soak
 	LD_PRELOAD=libjemalloc.so.2 target/debug/examples/soak
+
+# Five nodes under faults that overlap; see docs/testing.md. Needs root.
+.PHONY: soak-store
+MINUTES = 120
+soak-store:
+	SQUALL_SOAK_MINUTES=$(MINUTES) \
+		cargo test --release -p squall-kvserver --test soak -- --ignored --nocapture
 
 # Simulated clusters with faults: fixed seeds, then new ones. `make sim SIM="--time 3600s"`.
 SIM = --time 120s

@@ -1,7 +1,6 @@
 //! `kvctl backup` with an archive in a directory. This file has what the tests share.
 
 mod damage;
-mod mixed_load;
 mod restores;
 mod running;
 mod split;

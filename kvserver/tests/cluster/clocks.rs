@@ -1,35 +1,16 @@
 //! Wall clocks that are years ahead.
 
-use std::fs;
-use std::path::PathBuf;
-use std::process::Command;
 use std::time::UNIX_EPOCH;
 
+use crate::harness::wall_clock::{Time, WallClock};
 use crate::harness::{Cluster, Redis, Reply, eventually, http_get};
 
-/// Starts node 1 with a clock that is ahead until the returned file is removed.
-pub fn start_ahead(cluster: &mut Cluster) -> PathBuf {
-    let [library, switch] =
-        ["clock.so", "ahead"].map(|name| cluster.data_dir().with_file_name(name));
-    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/wall_clock.c");
-    assert!(
-        Command::new("cc")
-            .args(["-shared", "-fPIC", source, "-o"])
-            .arg(&library)
-            .status()
-            .unwrap()
-            .success()
-    );
-    fs::write(&switch, "").unwrap();
-    cluster.start_node_under(
-        1,
-        &[
-            "env",
-            &format!("LD_PRELOAD={}", library.display()),
-            &format!("CLOCK_AHEAD={}", switch.display()),
-        ],
-    );
-    switch
+/// Starts node 1 with a clock that is ahead until it is set right.
+pub fn start_ahead(cluster: &mut Cluster) -> WallClock {
+    let clock = WallClock::of(cluster, 1);
+    clock.set(Time::Ahead);
+    clock.start_node(cluster, &[]);
+    clock
 }
 
 /// Checks the key `hour`, which was set to live for one, and new keys.
@@ -71,9 +52,9 @@ fn one_wrong_clock_is_outvoted_and_reported() {
 #[test]
 fn cluster_returns_from_the_future_with_its_lifetimes() {
     let mut cluster = Cluster::prepare_to_grow(1, 1, &[]);
-    let switch = start_ahead(&mut cluster);
+    let clock = start_ahead(&mut cluster);
     assert_eq!(cluster.redis(1).call(&["SET", "hour", "x", "EX", "3600"]), Reply::ok());
-    fs::remove_file(switch).unwrap();
+    clock.set(Time::Right);
     eventually("the time is corrected", || {
         (cluster.status(1)?["clock_is_off"] == false).then_some(())
     });

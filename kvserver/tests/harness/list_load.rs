@@ -29,7 +29,11 @@ pub struct ListLoad {
 impl ListLoad {
     /// Starts clients that use these forms, at all nodes of the configuration file.
     pub fn start(cluster: &Cluster, forms: &[Form]) -> ListLoad {
-        let generator = Arc::new(Generator::new(forms, fastrand::u64(..)));
+        ListLoad::start_with(cluster, Generator::new(forms, fastrand::u64(..)))
+    }
+
+    pub fn start_with(cluster: &Cluster, generator: Generator) -> ListLoad {
+        let generator = Arc::new(generator);
         let stopping = Arc::new(AtomicBool::new(false));
         let clients = Vec::from_iter((0..CLIENTS).map(|node| {
             let (config, generator, stopping) =

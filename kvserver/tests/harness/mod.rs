@@ -7,9 +7,11 @@ pub mod history;
 mod linearizability;
 pub mod list_load;
 pub mod load;
+pub mod mixed_load;
 mod network;
 mod partitions;
 pub mod redis;
+pub mod wall_clock;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};

@@ -1,7 +1,7 @@
 //! A restore equals the cluster's state at that entry, and undoes a mistake.
 
-use super::mixed_load::MixedLoad;
 use super::*;
+use crate::harness::mixed_load::MixedLoad;
 use crate::harness::{Redis, Reply};
 
 const MOMENTS: u64 = 20;

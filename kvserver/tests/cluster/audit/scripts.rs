@@ -1,6 +1,5 @@
 //! The flushes and the outcomes of scripts.
 
-use std::fs;
 use std::time::{Duration, SystemTime};
 
 use nix::sys::signal::Signal;
@@ -8,6 +7,7 @@ use serde_json::json;
 
 use super::{ON, ann, expect, matching, show, start};
 use crate::clocks::start_ahead;
+use crate::harness::wall_clock::Time;
 use crate::harness::{Cluster, eventually};
 
 const FLUSH: &str = "EVAL \"return redis.call('flushdb')\" 0";
@@ -46,9 +46,9 @@ fn flush_of_an_undone_transaction_has_no_line() {
 #[test]
 fn flush_has_unix_time_after_a_correction_of_the_clock() {
     let mut cluster = Cluster::prepare_to_grow(1, 1, &[ON]);
-    let switch = start_ahead(&mut cluster);
+    let clock = start_ahead(&mut cluster);
     assert_eq!(cluster.redis(1).run("SET k v"), "OK");
-    fs::remove_file(switch).unwrap();
+    clock.set(Time::Right);
     eventually("the time is corrected", || {
         (cluster.status(1)?["clock_is_off"] == false).then_some(())
     });

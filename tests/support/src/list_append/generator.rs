@@ -48,6 +48,14 @@ impl Generator {
         Self(Mutex::new(State { random, forms, appends: [0; KEYS], clock: 0, history }))
     }
 
+    /// Creates a generator with an empty history, whose keys this one has never used.
+    pub fn successor(&self) -> Self {
+        let State { random, forms, appends, .. } = &mut *self.state();
+        let successor = Self::new(forms, random.u64(..));
+        successor.state().appends = appends.map(|count| count + APPENDS_PER_KEY);
+        successor
+    }
+
     fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use crate::harness::{Cluster, Redis, Reply};
+use super::{Cluster, Redis, Reply};
 
 const LIBRARY: &str = "#!lua name=load\n\
     redis.register_function('draw', function(keys) \
@@ -50,7 +50,7 @@ impl MixedLoad {
     /// Starts two clients on each node, so that requests share entries.
     pub fn start(cluster: &Cluster) -> Self {
         let mut redis = cluster.redis(1);
-        assert_eq!(redis.call(&["FUNCTION", "LOAD", LIBRARY]), Reply::bulk("load"));
+        assert_eq!(redis.call(&["FUNCTION", "LOAD", "REPLACE", LIBRARY]), Reply::bulk("load"));
         let stopping = Arc::new(AtomicBool::new(false));
         let clients = cluster.ids().repeat(2).into_iter().map(|id| {
             let (address, stopping) = (cluster.redis_address(id), Arc::clone(&stopping));
@@ -60,10 +60,16 @@ impl MixedLoad {
     }
 
     /// Stops the clients, and checks that every kind of request has succeeded.
-    pub fn finish(mut self) {
+    pub fn finish(self) {
+        assert_eq!(self.stop(), Vec::<&str>::new(), "these requests have never succeeded");
+    }
+
+    /// Stops the clients, and returns the requests that have never succeeded.
+    pub fn stop(mut self) -> Vec<&'static str> {
         self.stopping.store(true, Ordering::Relaxed);
         let done = self.clients.drain(..).flat_map(|client| client.join().unwrap());
-        assert_eq!(BTreeSet::from_iter(done), BTreeSet::from_iter(REQUESTS.iter().copied()));
+        let done = BTreeSet::from_iter(done);
+        REQUESTS.iter().copied().filter(|request| !done.contains(request)).collect()
     }
 }
 
