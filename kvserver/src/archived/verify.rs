@@ -8,7 +8,7 @@ use std::io::{self, Read, Write};
 use std::ops::RangeInclusive;
 
 use squall_api::partitions::GroupId;
-use squall_archive::{ArchiveError, Catalog, LogName, Period, Point, StoredSnapshot};
+use squall_archive::{ArchiveError, Catalog, Lineage, LogName, Period, Point, StoredSnapshot};
 use squall_client::kvctl::replayer::Rehearsal;
 use squall_raft::core::types::Index;
 
@@ -19,7 +19,11 @@ pub(super) fn verify(mut groups: Groups, since_ms: u64) -> Result<Rehearsal, Arc
     let mut result = Rehearsal::default();
     for (group, catalog) in groups.catalogs() {
         let mut verifier = Verifier { groups: &mut groups, group, catalog, result: &mut result };
-        verifier.check_group(since_ms).map_err(|error| error.in_group(group))?;
+        match verifier.check_group(since_ms).map_err(|error| error.in_group(group)) {
+            // The damage that is known matters more.
+            Err(error) if !result.problems.is_empty() => log::warn!("{error}"),
+            checked => checked?,
+        }
     }
     Ok(Rehearsal { replayed: groups.replayed, ..result })
 }
@@ -135,20 +139,30 @@ impl Verifier<'_, '_> {
         Ok(())
     }
 
-    /// Returns whether the archive by now begins after the state at `index`.
+    /// Returns whether the last snapshot up to `index` is gone since the first listing, with all
+    /// older ones. Fails if the rehearsal then has nothing left that restores the group's keys.
     fn has_expired(&self, index: Index) -> Result<bool, ArchiveError> {
+        let listed = self.catalog.snapshots();
+        let Some(base) = listed.iter().rfind(|it| it.name.index <= index) else { return Ok(false) };
         let lineage = self.groups.job.archive.lineage(self.catalog.cluster_id())?;
-        let oldest = lineage.catalog(self.group).and_then(|catalog| catalog.snapshots().first());
-        let has_split = !self.group.is_root() && lineage.seal_of(self.group).is_some();
-        let Some(oldest) = oldest.map(|snapshot| snapshot.name.index) else { return Ok(has_split) };
-        let has_survivor = self.catalog.snapshots().iter().any(|it| it.name.index >= oldest);
-        if oldest > index && !has_survivor && !has_split {
-            return Err(ArchiveError::Outside {
-                point: "what it had when the check began".into(),
-                reason: "the retention has deleted it since, so repeat the check".into(),
-            });
+        let kept = lineage.catalog(self.group).map_or(&[][..], Catalog::snapshots);
+        // An inherited snapshot ends with its log, which the retention deletes last.
+        let precedes_base = |it: &StoredSnapshot| !it.is_inherited && it.name.index <= index;
+        let is_retired = |all: &Lineage| !self.group.is_root() && all.seal_of(self.group).is_some();
+        if kept.contains(base)
+            || kept.iter().any(precedes_base)
+            || (kept.is_empty() && !is_retired(&lineage))
+        {
+            return Ok(false);
         }
-        Ok(oldest > index)
+        let has_later = listed.iter().any(|it| it.name.index > index && kept.contains(it));
+        if has_later || self.groups.lineage.is_some_and(is_retired) {
+            return Ok(true);
+        }
+        Err(ArchiveError::Outside {
+            point: "what it had when the check began".into(),
+            reason: "the retention has deleted it since, so repeat the check".into(),
+        })
     }
 
     fn report(&mut self, problem: ArchiveError) {
