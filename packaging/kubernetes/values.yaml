@@ -15,6 +15,8 @@ replicas: null
 
 # An existing Secret with the key `password`. By default NAME.
 passwordSecret: ""
+# Also accepts that Secret's `second_password`, during a change of the password.
+secondPassword: false
 
 # An existing Secret with the keys `tls.crt`, `tls.key` and `ca.crt`. It turns on TLS for all ports.
 tlsSecret: ""
@@ -63,6 +65,8 @@ backup:
   enabled: false
   # Required, such as s3://BUCKET/squall. Each cluster needs its own.
   url: ""
+  # Further options of `kvctl backup run`, such as [--keep=30d]. By default it keeps 7 days.
+  options: []
   # An existing Secret with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and, to encrypt,
   # SQUALL_BACKUP_KEY. By default NAME-backup.
   secret: ""

@@ -93,15 +93,21 @@ securityContext:
     secretKeyRef:
       name: {{ include "squall.passwordSecret" . | quote }}
       key: password
-# Kubernetes inserts it where a setting has $(SECOND_PASSWORD).
+{{- if .Values.secondPassword }}
+# Not optional: without the variable, the reference to it would itself be the password.
 - name: SECOND_PASSWORD
   valueFrom:
     secretKeyRef:
       name: {{ include "squall.passwordSecret" . | quote }}
       key: second_password
-      optional: true
+{{- end }}
 - name: SQUALL_SETTINGS
   value: {{ include "squall.settings" . | trim | quote }}
+{{- end }}
+
+{{/* Keeps Kubernetes from expanding $(NAME) and $$ in an argument or a variable. */}}
+{{- define "squall.literal" -}}
+{{ replace "$" "$$" . }}
 {{- end }}
 
 {{/* The lines of configuration. The image writes `listen` itself, from SQUALL_LISTEN. */}}
@@ -109,13 +115,18 @@ securityContext:
 {{- range $key, $value := omit .Values.settings "listen" }}
   {{- if has $key (list "password" "password_file") }}
     {{- fail (printf "settings.%s: put the password in the Secret of passwordSecret" $key) }}
+  {{- else if has $key (list "second_password" "second_password_file") }}
+    {{- fail (printf "settings.%s: put it in the Secret, and set secondPassword" $key) }}
   {{- else if has $key (list "tls_certificate" "tls_key" "tls_ca_certificate") }}
     {{- fail (printf "settings.%s: put the file in the Secret of tlsSecret" $key) }}
   {{- end }}
   {{- /* Without toJson, a large number would have an exponent. */}}
   {{- if not (kindIs "invalid" $value) }}
-{{ $key }}={{ kindIs "string" $value | ternary $value (toJson $value) }}
+{{ $key }}={{ kindIs "string" $value | ternary $value (toJson $value) | include "squall.literal" }}
   {{- end }}
+{{- end }}
+{{- if .Values.secondPassword }}
+second_password=$(SECOND_PASSWORD)
 {{- end }}
 {{- if .Values.tlsSecret }}
 tls_certificate=/run/tls/tls.crt

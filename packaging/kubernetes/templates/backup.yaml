@@ -25,7 +25,10 @@ spec:
       containers:
         - name: backup
           {{- include "squall.container" . | nindent 10 }}
-          args: [kvctl, backup, run, --to, {{ quote $url }}]
+          args:
+            {{- range concat (list "kvctl" "backup" "run" "--to" $url) .Values.backup.options }}
+            - {{ include "squall.literal" . | quote }}
+            {{- end }}
           env:
             {{- include "squall.env" . | nindent 12 }}
           envFrom:

@@ -173,14 +173,14 @@ class Pod:
                 found[variable["name"]] = re.sub(
                     r"\$\((\w+)\)", lambda name: found.get(name[1], name[0]), text
                 )
-            elif (value := self.value_from(variable["valueFrom"])) is not None:
-                found[variable["name"]] = value
+            else:
+                found[variable["name"]] = self.value_from(variable["valueFrom"])
         return found
 
-    def value_from(self, source: Object) -> str | None:
+    def value_from(self, source: Object) -> str:
         if reference := source.get("secretKeyRef"):
             secret, key = self.kubelet.secret(reference["name"]), reference["key"]
-            return secret.get(key) if reference.get("optional") else secret[key]
+            return secret[key]
         field = source["fieldRef"]["fieldPath"]
         if field == "spec.nodeName":
             return str(self.item["spec"]["nodeName"])

@@ -87,7 +87,7 @@ def second_release(squall: Installation) -> None:
 
     # The first step of a change of the password.
     other.create_secret(name, {"password": other.password, "second_password": "next"})
-    other.values["settings"]["second_password"] = "$(SECOND_PASSWORD)"
+    other.values["secondPassword"] = True
     other.values["replicas"] = 3
     other.helm("upgrade", WITHOUT_BUCKET)
     other.rollout()

@@ -21,6 +21,7 @@ WRONG = {
     "settings.log_level=info\nlisten=::": "log_level",
     "settings.cluster_id=abc": "cluster_id",
     "settings.password=secret": "passwordSecret",
+    "settings.second_password=secret": "secondPassword",
     "settings.tls_key=node.key": "tlsSecret",
     "backup.enabled=true": "set backup.url",
     "backup.url=file:///tmp": "url",
@@ -36,7 +37,12 @@ NAMES = {
 VALUES = {
     "image": {"repository": "registry.example/squall", "tag": "7", "pullSecrets": ["registry"]},
     "replicas": 5,
-    "settings": {"memory_bytes_max": 8 << 30, "listen": "::", "read_mode": None},
+    "settings": {
+        "memory_bytes_max": 8 << 30,
+        "audit_keys": "$(a)",
+        "listen": "::",
+        "read_mode": None,
+    },
     "resources": {"limits": {"memory": "16Gi"}},
     "storage": {"class": "fast", "size": "1Ti"},
     "announceNamespace": True,
@@ -44,7 +50,7 @@ VALUES = {
     "nodeSelector": {"pool": "data"},
     "tolerations": [{"key": "data", "operator": "Exists"}],
     "zones": {"readFromHosts": True},
-    "backup": {"enabled": True, "url": "s3://bucket/squall"},
+    "backup": {"enabled": True, "url": "s3://bucket/squall", "options": ["--keep=30d"]},
 }
 
 
@@ -90,7 +96,10 @@ def rendered_values(squall: Installation) -> None:
     [container] = spec["template"]["spec"]["containers"]
     assert container["resources"]["limits"] == {"memory": "16Gi"}
     variables = {each["name"]: each.get("value") for each in container["env"]}
-    assert variables["SQUALL_SETTINGS"] == "memory_bytes_max=8589934592"
+    assert variables["SQUALL_SETTINGS"] == "audit_keys=$$(a)\nmemory_bytes_max=8589934592"
+    assert "SECOND_PASSWORD" not in variables
+    [backup] = objects["Deployment"]["spec"]["template"]["spec"]["containers"]
+    assert backup["args"][-2:] == ["s3://bucket/squall", "--keep=30d"]
     assert variables["SQUALL_LISTEN"] == "::"
     assert variables["SQUALL_ANNOUNCE_SUFFIX"] == ".kube-public.svc"
     for kind in "StatefulSet", "Deployment":
