@@ -27,6 +27,8 @@ const REQUESTS: &[&str] = &[
     "XADD stream MAXLEN 50 * field #",
     "PFADD visitors # v#;GEOADD places 1# 4# place#",
     "ARSET array #000 #;ARINSERT array #",
+    "JSON.SET document:# $ {\"list\":[#]};JSON.MERGE document $ {\"m#\":#}",
+    "BF.ADD filter:# item#",
     "MULTI;INCR left;SADD drawn # # #;SPOP drawn;INCR right;EXEC",
     "EVAL redis.call('SET',KEYS[1],math.random(1e9)) 1 scripted:#",
     "EVAL redis.call('SET',KEYS[1],redis.call('RANDOMKEY')or'') 1 chosen",

@@ -1,7 +1,7 @@
 //! The backup process, and the checks of its archive.
 
 use std::collections::BTreeMap;
-use std::fs::File;
+use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::thread;
@@ -44,7 +44,9 @@ impl Backups {
 
     pub fn start_process(&mut self) {
         let log = File::options().create(true).append(true).open(&self.log_file).unwrap();
-        let mut command = Command::new(KVCTL);
+        // The process would outlive a run that is killed, and keep its disks mounted.
+        let mut command = Command::new("setpriv");
+        command.args(["--pdeathsig", "KILL", KVCTL]);
         command.args(["backup", "run", "--to", &self.url(), "-f"]).arg(&self.config_file);
         command.args(PACE.split(' ')).stdout(Stdio::null()).stderr(log);
         self.process = Some(command.spawn().unwrap());
@@ -91,6 +93,8 @@ impl Backups {
         self.wait_for_present();
         let report = self.kvctl(&["backup", "verify"]).unwrap();
         assert_eq!(report["problems"], Value::Array(Vec::new()));
+        let log = fs::read_to_string(&self.log_file).unwrap();
+        assert_eq!(log.lines().find(|line| line.contains("panicked")), None);
     }
 
     /// Destroys the idle cluster, restores it from the archive, and compares all keys.

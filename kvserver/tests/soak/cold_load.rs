@@ -22,8 +22,8 @@ const LIFETIME_SECONDS: &str = "2592000";
 const REQUESTS_PER_CONNECTION: usize = 200;
 /// Leaves time to the other loads.
 const PAUSE: Duration = Duration::from_millis(2);
-/// With these codes a request has not run, or may have.
-const FAULT_CODES: [&str; 5] = ["CLUSTERDOWN", "TRYAGAIN", "DISKFULL", "LOADING", "UNCERTAIN"];
+/// With these codes a request has not run.
+const REFUSALS: [&str; 4] = ["CLUSTERDOWN", "TRYAGAIN", "DISKFULL", "LOADING"];
 const SCRIPT: &str = "for _, key in ipairs(KEYS) do redis.call('SETRANGE', key, 0, ARGV[1]) end";
 
 /// The clients, between the rounds.
@@ -74,16 +74,24 @@ impl ColdValues {
 
 fn connect(address: SocketAddr) -> Option<Redis> {
     let mut redis = Redis::connect(address).ok()?;
-    call(&mut redis, &words(&["SELECT", &DATABASE.to_string()]))?;
+    call(&mut redis, &words(&["SELECT", &DATABASE.to_string()])).ok()?;
     Some(redis)
 }
 
-/// Returns `None` after a fault.
-fn call(redis: &mut Redis, command: &[String]) -> Option<Reply> {
-    match redis.try_call(command).ok()? {
-        Reply::Error(text) if FAULT_CODES.iter().any(|code| text.starts_with(code)) => None,
-        Reply::Error(text) => panic!("{} of {}: {text}", command[0], command[1]),
-        reply => Some(reply),
+/// What a fault has done to a request.
+enum Failure {
+    Refused,
+    Uncertain,
+}
+
+fn call(redis: &mut Redis, command: &[String]) -> Result<Reply, Failure> {
+    match redis.try_call(command).map_err(|_| Failure::Uncertain)? {
+        Reply::Error(text) => match text.split(' ').next() {
+            Some("UNCERTAIN") => Err(Failure::Uncertain),
+            Some(code) if REFUSALS.contains(&code) => Err(Failure::Refused),
+            _ => panic!("{} of {}: {text}", command[0], command[1]),
+        },
+        reply => Ok(reply),
     }
 }
 
@@ -102,7 +110,7 @@ struct Client {
     version: u64,
     /// For each key, the version that was last acknowledged or read.
     known: Vec<u64>,
-    /// The keys and versions of failed writes. Each may still take effect, once.
+    /// The keys and versions of writes with an unknown outcome. Each may still take effect, once.
     uncertain: BTreeSet<(usize, u64)>,
 }
 
@@ -160,16 +168,18 @@ impl Client {
         let reply = call(redis, command);
         for &key in keys {
             match reply {
-                Some(_) => self.known[key] = self.version,
-                None => _ = self.uncertain.insert((key, self.version)),
+                Ok(_) => self.known[key] = self.version,
+                Err(Failure::Uncertain) => _ = self.uncertain.insert((key, self.version)),
+                Err(Failure::Refused) => {}
             }
         }
-        reply.map(drop)
+        reply.ok().map(drop)
     }
 
     fn read(&mut self, redis: &mut Redis, keys: &[usize]) -> Option<()> {
         let names = keys.iter().map(|key| self.name(*key));
-        let reply = call(redis, &Vec::from_iter(["MGET".to_owned()].into_iter().chain(names)))?;
+        let command = Vec::from_iter(["MGET".to_owned()].into_iter().chain(names));
+        let reply = call(redis, &command).ok()?;
         let Reply::Array(values) = reply else { panic!("MGET has returned {reply:?}") };
         assert_eq!(values.len(), keys.len());
         keys.iter().zip(values).for_each(|(key, value)| self.check(*key, &value));

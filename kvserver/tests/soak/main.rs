@@ -19,7 +19,7 @@ mod resources;
 
 use std::path::Path;
 use std::time::{Duration, Instant};
-use std::{env, fs};
+use std::{env, fs, thread};
 
 use squall_test_support::list_append::{Form, Generator};
 
@@ -37,6 +37,7 @@ use crate::resources::Usage;
 const FAULTS_DURATION_MAX: Duration = Duration::from_secs(90);
 /// A shorter run has shorter rounds, so that each third of it has several.
 const ROUNDS_MIN: u32 = 15;
+const LAST_LOAD_DURATION: Duration = Duration::from_secs(30);
 
 #[test]
 #[ignore = "two hours: `make soak-store`"]
@@ -116,8 +117,7 @@ impl Soak {
 
         let cluster = &self.nodes.cluster;
         lists.wait_for_successes(Form::ALL, 3);
-        let refused = mixed.stop();
-        assert!(refused.iter().all(|it| it.starts_with("SWAPDB")), "never succeeded: {refused:?}");
+        finish_mixed_load(mixed);
         self.values.finish_load(cold, cluster);
         lists.check(cluster);
         self.generator = lists.generator.successor();
@@ -139,13 +139,20 @@ impl Soak {
     fn finish(mut self) {
         self.faults.check_that_each_kind_occurred();
         assert!(self.moves > 0, "no replica has moved");
-        self.nodes.check_use_of_tiers();
-        // The rounds have deleted their keys. These are in the archive's log, with every type.
+        self.nodes.check_use_of_tiers_and_full_disks();
+        // The rounds have deleted their keys, so the restore needs new ones of every type.
         let mixed = MixedLoad::start(&self.nodes.cluster);
         let mut lists = ListLoad::start_with(&self.nodes.cluster, self.generator.successor());
-        lists.wait_for_successes(Form::ALL, 10);
-        mixed.stop();
+        thread::sleep(LAST_LOAD_DURATION);
+        finish_mixed_load(mixed);
         lists.check(&self.nodes.cluster);
         self.backups.check_restore(&mut self.nodes);
+        self.nodes.check();
     }
+}
+
+/// Checks that each request has succeeded, except the one that divided databases refuse.
+fn finish_mixed_load(load: MixedLoad) {
+    let refused = load.stop();
+    assert!(refused.iter().all(|it| it.starts_with("SWAPDB")), "never succeeded: {refused:?}");
 }

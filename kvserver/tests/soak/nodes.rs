@@ -96,14 +96,16 @@ impl Nodes {
     /// Compares the replicas, and searches the logs.
     pub fn check(&self) {
         self.cluster.kvctl_ok(&["check"]);
-        for id in self.cluster.ids() {
-            let log = self.cluster.log(&format!("node-{id}"));
-            let shows_bug = |line: &&str| SIGNS_OF_BUGS.iter().any(|sign| line.contains(sign));
-            assert_eq!(log.lines().find(shows_bug), None, "in the log of node {id}");
-        }
+        let shows_bug = |line: &&str| SIGNS_OF_BUGS.iter().any(|sign| line.contains(sign));
+        self.logs().for_each(|log| assert_eq!(log.lines().find(shows_bug), None));
     }
 
-    pub fn check_use_of_tiers(&self) {
+    fn logs(&self) -> impl Iterator<Item = String> {
+        self.cluster.ids().into_iter().map(|id| self.cluster.log(&format!("node-{id}")))
+    }
+
+    pub fn check_use_of_tiers_and_full_disks(&self) {
+        assert!(self.logs().any(|log| log.contains("the disk is full")), "no write lacked space");
         let cluster = &self.cluster;
         let sum = |name| cluster.ids().iter().map(|id| cluster.metric(*id, name).unwrap()).sum();
         let [reads, spilled]: [f64; 2] =

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use squall_api::partitions::Overview;
+use squall_api::partitions::{GroupId, Overview};
 use squall_client::AdminClient;
 
 use crate::harness::{Cluster, KVCTL};
@@ -37,11 +37,15 @@ impl Operator {
         let mut admin = AdminClient::new(&cluster.config(), Duration::from_secs(3));
         let is_stopping = Arc::clone(&stopping);
         let mover = thread::spawn(move || {
+            let mut accepted = Vec::new();
             let mut moves = 0;
             while !is_stopping.load(Ordering::Relaxed) {
                 pause();
                 if let Ok(overview) = admin.overview() {
-                    moves += usize::from(kvctl.move_a_replica(&overview));
+                    let before = accepted.len();
+                    accepted.retain(|(group, node)| !has_voter(&overview, *group, *node));
+                    moves += before - accepted.len();
+                    accepted.extend(kvctl.move_a_replica(&overview));
                 }
             }
             kvctl.unpin_all(&mut admin);
@@ -50,12 +54,17 @@ impl Operator {
         Operator { stopping, splitter, mover }
     }
 
-    /// Waits for the splits, and returns the number of moves that the cluster has accepted.
+    /// Waits for the splits, and returns the number of moves that were seen to succeed.
     pub fn finish(self) -> usize {
         self.splitter.join().unwrap();
         self.stopping.store(true, Ordering::Relaxed);
         self.mover.join().unwrap()
     }
+}
+
+fn has_voter(overview: &Overview, group: GroupId, node: u64) -> bool {
+    let views = overview.partitions.iter().filter(|view| view.partition.group == group);
+    views.flat_map(|view| &view.seats).any(|seat| seat.node == node && seat.is_voter)
 }
 
 fn pause() {
@@ -84,17 +93,16 @@ impl Kvctl {
         }
     }
 
-    /// Returns whether the cluster has accepted the move.
-    fn move_a_replica(&self, overview: &Overview) -> bool {
-        let Some(view) = fastrand::choice(&overview.partitions) else { return false };
+    /// Returns the partition and its new node, if the cluster has accepted the move.
+    fn move_a_replica(&self, overview: &Overview) -> Option<(GroupId, u64)> {
+        let view = fastrand::choice(&overview.partitions)?;
         let ids = overview.nodes.iter().map(|node| node.id);
         let (holders, others): (Vec<u64>, Vec<u64>) =
             ids.partition(|id| view.seats.iter().any(|seat| seat.node == *id));
-        let (Some(from), Some(to)) = (fastrand::choice(holders), fastrand::choice(others)) else {
-            return false;
-        };
+        let (from, to) = (fastrand::choice(holders)?, fastrand::choice(others)?);
         let group = view.partition.group;
-        self.run(&format!("partition move {group} --from {from} --to {to}")).status.success()
+        let output = self.run(&format!("partition move {group} --from {from} --to {to}"));
+        output.status.success().then_some((group, to))
     }
 
     /// Lets the balancer even out the nodes, so that their resources can be compared.
