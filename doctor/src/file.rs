@@ -134,10 +134,12 @@ fn classify(bytes: &[u8]) -> anyhow::Result<Program> {
             "build it for glibc (Rust: a target that ends in -gnu)",
         ));
     }
-    Ok(match contains_reversed(bytes, b".ni deknil si :kooh-llauqs") {
-        true => Program::Linked,
-        false => Program::Preloadable,
-    })
+    Ok(if has_hooks(bytes) { Program::Linked } else { Program::Preloadable })
+}
+
+/// Returns whether the hooks are linked into a program or a library.
+pub fn has_hooks(bytes: &[u8]) -> bool {
+    contains_reversed(bytes, b".ni deknil si :kooh-llauqs")
 }
 
 /// The pattern is stored reversed, so that this program's file does not contain it.

@@ -29,6 +29,7 @@ pub fn examine(
             return Ok((dead(&path, &reason, advice, form), false));
         }
         Program::Linked => None,
+        Program::Preloadable if loads_hooks(&path)? => None,
         Program::Preloadable => Some(preload_list(library)?),
     };
     if let Some(list) = &preload
@@ -61,6 +62,24 @@ pub fn examine(
             ))
         }
     }
+}
+
+/// Returns whether a library of the program has the hooks, as `libsquall.so` does. Like `ldd`, does
+/// not run the program.
+fn loads_hooks(path: &Path) -> anyhow::Result<bool> {
+    let output = Command::new(path)
+        .env("LD_TRACE_LOADED_OBJECTS", "1")
+        .env_remove("LD_PRELOAD")
+        .stdin(Stdio::null())
+        .output()
+        .with_context(|| path.display().to_string())?;
+    // The lines have the form `NAME => PATH (ADDRESS)`, or `PATH (ADDRESS)`.
+    let lines = String::from_utf8_lossy(&output.stdout);
+    let mut libraries = lines.lines().filter_map(|line| {
+        let (names, _address) = line.trim().rsplit_once(" (")?;
+        names.rsplit(" => ").next()
+    });
+    Ok(libraries.any(|library| std::fs::read(library).is_ok_and(|bytes| file::has_hooks(&bytes))))
 }
 
 /// Returns LD_PRELOAD with the hooks in front, unless it contains them already.

@@ -121,6 +121,20 @@ fn a_program_with_squall_linked_in_needs_no_library() {
 }
 
 #[test]
+fn program_whose_library_has_the_hooks_gets_no_second_copy() {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let [source, own, program] = ["main.c", "libown.so", "main"].map(|it| folder.path().join(it));
+    fs::write(&source, "int main(void) { return 0; }\n").expect("a temporary file");
+    fs::copy(library(), &own).expect("a temporary file");
+    let mut compiler = Command::new("cc");
+    compiler.arg("-Wl,--no-as-needed").args([&source, &own]).arg("-o").arg(&program);
+    assert!(compiler.status().expect("a C compiler links Rust programs").success());
+    let (text, status) = examine(&[program.to_str().expect("a plain path")]);
+    assert_eq!(status, 0, "{text}");
+    assert!(text.contains("libown.so") && !text.contains("libsquall_preload.so"), "{text}");
+}
+
+#[test]
 fn a_library_that_comes_first_is_named_with_a_remedy() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let (source, other) = (folder.path().join("other.c"), folder.path().join("libother.so"));
