@@ -10,6 +10,8 @@ use std::time::Duration;
 /// The time allowed beyond the sampling period: symbolizing is slow on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// A port of another protocol may never respond.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Gets a page that the node needs `takes` to produce.
 ///
@@ -51,7 +53,7 @@ pub fn request(to: SocketAddr, line: &str, body: &str, timeout: Duration) -> io:
 pub fn admin_port_of(pid: u32) -> io::Result<Option<SocketAddr>> {
     let listening = listening_ports(pid)?;
     Ok(listening.into_iter().find(|address| {
-        let status = get(*address, "/status", Duration::ZERO).ok();
+        let status = request(*address, "GET /status", "", STATUS_TIMEOUT).ok();
         let status = status.and_then(|text| serde_json::from_str::<serde_json::Value>(&text).ok());
         status.is_some_and(|status| status["process_id"] == pid)
     }))
