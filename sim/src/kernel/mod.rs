@@ -692,7 +692,12 @@ impl State {
 
     pub(crate) fn lose_power(&mut self, host: HostId) {
         let loss = [Loss::All, Loss::Some, Loss::Some, Loss::None][self.random.disk.index(4)];
-        self.note(Some(host), format!("loses its power; of what was not synced, {loss:?} is lost"));
+        let share = match loss {
+            Loss::All => "all",
+            Loss::Some => "some",
+            Loss::None => "none",
+        };
+        self.note(Some(host), format!("loses its power; of what was not synced, {share} is lost"));
         self.count_fault("power loss");
         self.hosts[host].up = false;
         // Drop the connections first, so that ending the processes sends no FIN or reset.

@@ -135,6 +135,8 @@ impl Entry {
         for stage in &self.stages {
             stages += &format!("  {} {}", stage.name, ms(stage.took_us));
         }
-        say!("{stages}");
+        if !self.stages.is_empty() {
+            say!("{stages}");
+        }
     }
 }
