@@ -71,8 +71,8 @@ fn soak_of_the_store() {
         }
         usages
     });
-    resources::check_flat(&earlier, &later);
     soak.finish();
+    resources::check_flat(&earlier, &later);
     fs::remove_dir_all(&dir).unwrap();
 }
 
