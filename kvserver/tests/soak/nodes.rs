@@ -60,11 +60,13 @@ impl Nodes {
         self.clocks[id as usize - 1].start_node(&mut self.cluster, &[&workers]);
     }
 
-    /// Kills all nodes, and takes their disks away.
+    /// Kills all nodes, takes their disks away, and configures a new cluster in their place.
     pub fn destroy(&mut self) {
         self.cluster.kill_all();
         self.disks.clear();
         fs::remove_dir_all(self.cluster.data_dir()).unwrap();
+        let new_id = "cluster_id=aa0c9a52-35b0-4b2c-9c2e-8a4f6d1b7c33";
+        self.cluster.write_config_of(NODES, &[SETTINGS, &[new_id]].concat());
     }
 
     /// Checks that no process has ended by itself.
