@@ -7,7 +7,7 @@ use anyhow::{Context, bail};
 use std::ffi::{OsStr, OsString};
 use std::io::Read;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 /// The limit for the constructors of a program and its libraries.
@@ -64,15 +64,19 @@ pub fn examine(
     }
 }
 
-/// Returns whether a library of the program has the hooks, as `libsquall.so` does. Like `ldd`, does
-/// not run the program.
-fn loads_hooks(path: &Path) -> anyhow::Result<bool> {
-    let output = Command::new(path)
+/// Has the dynamic linker list what it would load. Like `ldd`, does not run the program.
+fn list_libraries(path: &Path, preload: &OsStr) -> anyhow::Result<Output> {
+    Command::new(path)
         .env("LD_TRACE_LOADED_OBJECTS", "1")
-        .env_remove("LD_PRELOAD")
+        .env("LD_PRELOAD", preload)
         .stdin(Stdio::null())
         .output()
-        .with_context(|| path.display().to_string())?;
+        .with_context(|| path.display().to_string())
+}
+
+/// Returns whether a library of the program has the hooks, as `libsquall.so` does.
+fn loads_hooks(path: &Path) -> anyhow::Result<bool> {
+    let output = list_libraries(path, OsStr::new(""))?;
     // The lines have the form `NAME => PATH (ADDRESS)`, or `PATH (ADDRESS)`.
     let lines = String::from_utf8_lossy(&output.stdout);
     let mut libraries = lines.lines().filter_map(|line| {
@@ -110,14 +114,9 @@ fn default_library() -> anyhow::Result<PathBuf> {
     Ok(library)
 }
 
-/// Returns why the dynamic linker refuses the library. Like `ldd`, does not run the program.
+/// Returns why the dynamic linker refuses the library.
 fn refusal(path: &Path, preload: &OsStr) -> anyhow::Result<Option<String>> {
-    let output = Command::new(path)
-        .env("LD_TRACE_LOADED_OBJECTS", "1")
-        .env("LD_PRELOAD", preload)
-        .stdin(Stdio::null())
-        .output()
-        .with_context(|| path.display().to_string())?;
+    let output = list_libraries(path, preload)?;
     let (loaded, errors) =
         (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     let names: Vec<_> =
