@@ -248,7 +248,7 @@ impl Dispatcher {
             Vec::from_iter(leading.map(|(call, _)| self.change_shared(connection, call)));
         let reservation = Reservation::new(&self.table);
         let batch = ClientBatch { dispatcher: self, request, steps: &steps, extent, reservation };
-        let mut parts = batch.run()?;
+        let mut parts = batch.run().map_err(|failure| after_shared_changes(failure, &replies))?;
         // A split may have divided its keys on the way.
         let latest = self.table.routes();
         if latest.version() != routes.version() && reads_across(latest) {
@@ -319,6 +319,16 @@ impl Dispatcher {
 
 fn is_shared(call: &Call) -> bool {
     call.spec.action.reach == Reach::Shared
+}
+
+/// Returns the failure of a batch whose first calls, which change the shared state, had `replies`.
+fn after_shared_changes(failure: ExecuteFailure, replies: &[Frame]) -> ExecuteFailure {
+    match failure {
+        // After a session's failure, the client repeats the batch in a new session.
+        ExecuteFailure::Indefinite(_) | ExecuteFailure::Session(_) => failure,
+        _ if replies.is_empty() => failure,
+        _ => ExecuteFailure::Indefinite(format!("only its first commands may have run: {failure}")),
+    }
 }
 
 /// Takes the replies to the call at position `at`, one of each author.
