@@ -123,13 +123,17 @@ pub(crate) struct Blocks {
     /// Invariant: the content is `memory[start..]`, at an aligned address.
     memory: Vec<u8>,
     start: usize,
+    /// How many writes in a row have filled only a small part of `memory`.
+    small_writes: usize,
 }
 
 impl Blocks {
-    /// A buffer of this size is always reused.
-    const KEPT_BYTES: usize = 4 << 20;
+    /// A buffer of this size is always reused. Each replica has one.
+    const KEPT_BYTES: usize = 256 << 10;
     /// A larger one is reused up to this size, while writes fill a good part of it.
     const BUSY_KEPT_BYTES: usize = 32 << 20;
+    /// It outlasts this many small writes, which often come between two large ones.
+    const SMALL_WRITES_MAX: usize = 16;
 
     pub(crate) fn of(bytes: &[u8]) -> Blocks {
         let mut blocks = Blocks::default();
@@ -164,7 +168,7 @@ impl Blocks {
         let start = memory.as_ptr().align_offset(BLOCK_BYTES);
         memory.resize(start, 0);
         memory.extend_from_slice(self.bytes());
-        *self = Blocks { memory, start };
+        *self = Blocks { memory, start, small_writes: 0 };
     }
 
     /// Pads to whole blocks, with at least `zeroes` zeroes.
@@ -176,7 +180,9 @@ impl Blocks {
     }
 
     pub(crate) fn clear(&mut self) {
-        let is_busy = self.memory.len() >= self.memory.capacity() / 16;
+        let is_small = self.memory.len() < self.memory.capacity() / 16;
+        self.small_writes = if is_small { self.small_writes + 1 } else { 0 };
+        let is_busy = self.small_writes <= Self::SMALL_WRITES_MAX;
         let kept_bytes = if is_busy { Self::BUSY_KEPT_BYTES } else { Self::KEPT_BYTES };
         if self.memory.capacity() <= kept_bytes {
             self.memory.truncate(self.start);
@@ -350,6 +356,19 @@ mod tests {
             assert!(padded == expected && padded.as_ptr().addr() % BLOCK_BYTES == 0);
             blocks.clear();
         }
-        assert!(blocks.memory.capacity() <= Blocks::KEPT_BYTES);
+    }
+
+    #[test]
+    fn large_buffer_is_freed_after_a_row_of_small_writes() {
+        let mut blocks = Blocks::default();
+        let mut capacity_after = |length: usize| {
+            blocks.append(length, |out| out.resize(out.len() + length, 1));
+            blocks.clear();
+            blocks.memory.capacity()
+        };
+        let large = capacity_after(1 << 20);
+        assert!(large > 1 << 20);
+        (0..Blocks::SMALL_WRITES_MAX).for_each(|_| assert_eq!(capacity_after(9), large));
+        assert_eq!(capacity_after(9), 0);
     }
 }

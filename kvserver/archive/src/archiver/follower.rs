@@ -266,7 +266,8 @@ impl Follower<'_> {
         self.wait_for_uploads(|state| state.has_room_for(header.name.group, content.len()));
         self.archiver.update(|state| state.enqueue(header.name, content));
         self.archiver.state().postponed = None;
-        self.records.clear();
+        // Otherwise each partition would keep the memory of its largest object.
+        self.records = Vec::new();
         (self.has_write, self.sealed_at) = (false, Some(Instant::now()));
         self.next = Some(successor(header));
         Ok(())
