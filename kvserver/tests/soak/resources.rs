@@ -11,6 +11,11 @@ use crate::nodes::Nodes;
 /// The fewest rounds whose median is compared.
 pub const SAMPLES_MIN: usize = 3;
 const GROWTH_PERCENT_MAX: u64 = 10;
+/// With fewer rounds in a series, the caches still fill, and chance moves the median.
+const STEADY_SAMPLES_MIN: usize = 12;
+const SHORT_RUN_GROWTH_PERCENT_MAX: u64 = 50;
+/// These pools have limits of their own, and a spare thread stays after the stall that started it.
+const POOLED_THREADS: [&str; 3] = ["squall-spare", "squall-blocking", "iou-wrk"];
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Resource {
@@ -74,12 +79,12 @@ impl Usage {
     }
 
     fn add(&mut self, process: Process, process_id: u32, disk_bytes: u64) {
-        let count = |dir| fs::read_dir(format!("/proc/{process_id}/{dir}")).unwrap().count() as u64;
+        let list = |dir| fs::read_dir(format!("/proc/{process_id}/{dir}")).unwrap().flatten();
         for resource in Resource::ALL {
             let amount = match resource {
                 Resource::MemoryMib => resident_kib(process_id) >> 10,
-                Resource::Descriptors => count("fd"),
-                Resource::Threads => count("task"),
+                Resource::Descriptors => list("fd").count() as u64,
+                Resource::Threads => list("task").filter(is_outside_pools).count() as u64,
                 Resource::DiskMib => disk_bytes >> 20,
             };
             self.0.entry(resource).or_default().insert(process, amount);
@@ -94,6 +99,11 @@ impl fmt::Display for Usage {
         };
         f.write_str(&Vec::from_iter(self.0.iter().map(show)).join(", "))
     }
+}
+
+fn is_outside_pools(thread: &fs::DirEntry) -> bool {
+    let name = fs::read_to_string(thread.path().join("comm"));
+    name.is_ok_and(|name| !POOLED_THREADS.iter().any(|pool| name.starts_with(pool)))
 }
 
 fn resident_kib(process_id: u32) -> u64 {
@@ -114,6 +124,8 @@ fn bytes_below(dir: &Path) -> u64 {
 
 /// Compares the medians of two series of rounds, for each resource and process.
 pub fn check_flat(earlier: &[Usage], later: &[Usage]) {
+    let is_steady = earlier.len().min(later.len()) >= STEADY_SAMPLES_MIN;
+    let percent_max = if is_steady { GROWTH_PERCENT_MAX } else { SHORT_RUN_GROWTH_PERCENT_MAX };
     let mut grown = Vec::new();
     for (resource, amounts) in &earlier[0].0 {
         for process in amounts.keys().filter(|process| process.keeps(*resource)) {
@@ -124,7 +136,7 @@ pub fn check_flat(earlier: &[Usage], later: &[Usage]) {
             });
             let line = format!("{process:?}: {before}, then {after} {}", resource.name());
             println!("{line}");
-            if after > before + before * GROWTH_PERCENT_MAX / 100 + resource.noise() {
+            if after > before + before * percent_max / 100 + resource.noise() {
                 grown.push(line);
             }
         }
