@@ -47,7 +47,7 @@ mod world;
 pub use clock::uptime;
 pub use doctor::doctor;
 pub use errno::{Errno, Result};
-pub use memory::release_free_memory;
+pub use memory::{limit_heaps, release_free_memory};
 pub use os::{AddressMut, Buffer, BufferMut, Os, OsExtension, PollEntry};
 pub use real_os::RealOs;
 #[doc(hidden)]

@@ -152,3 +152,30 @@ fn memory_of_deleted_keys_returns_without_a_snapshot() {
     );
     eventually("the memory returns", || (resident_mib(&mut redis) < empty + 25).then_some(()));
 }
+
+/// Counts the heaps of glibc beside the first. Each begins at a multiple of its size, and its
+/// unused end is a mapping without access.
+fn further_heaps(process_id: i32) -> usize {
+    const HEAP_BYTES: u64 = 64 << 20;
+    let maps = std::fs::read_to_string(format!("/proc/{process_id}/maps")).unwrap();
+    let mappings = Vec::from_iter(maps.lines().map(|line| {
+        let mut fields = line.split([' ', '-']).map(|field| u64::from_str_radix(field, 16));
+        (fields.next().unwrap().unwrap(), fields.next().unwrap().unwrap(), line.contains(" ---p "))
+    }));
+    let is_heap = |pair: &&[(u64, u64, bool)]| {
+        let ((start, ..), (_, end, is_unused)) = (pair[0], pair[1]);
+        start % HEAP_BYTES == 0 && end == start + HEAP_BYTES && is_unused
+    };
+    mappings.windows(2).filter(is_heap).count()
+}
+
+#[test]
+fn many_clients_share_two_heaps_for_each_core() {
+    let (cluster, _) = start_one(&[]);
+    let mut clients = Vec::from_iter((0..100).map(|_| cluster.redis(1)));
+    let value = "x".repeat(10_000);
+    clients.iter_mut().for_each(|it| assert_eq!(it.call(&["SET", "a", &value]), Reply::ok()));
+    let cores = std::thread::available_parallelism().unwrap().get();
+    let heaps = 1 + further_heaps(cluster.pid(1).as_raw());
+    assert!((2..=2 * cores).contains(&heaps), "{heaps} heaps");
+}

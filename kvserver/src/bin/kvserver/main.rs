@@ -36,8 +36,13 @@ use crate::logger::Logger;
 
 /// The exit code after a failure that a restart may mend.
 const EXIT_FAILED: i32 = 1;
+/// Each heap keeps free memory, but with fewer the workers would wait for each other in `malloc`.
+const HEAPS_PER_CORE: usize = 2;
 
 fn main() -> ExitCode {
+    if let Ok(cores) = std::thread::available_parallelism() {
+        squall_hook::limit_heaps(HEAPS_PER_CORE * cores.get());
+    }
     let arguments = Arguments::parse_or_exit();
     if let Some(Action::CheckConfig(check)) = &arguments.command {
         return check.run(arguments.file.as_deref(), arguments.data_dir.as_deref());

@@ -1,7 +1,7 @@
 //! The task that keeps the allocator's free memory from growing on a node with `hot_bytes_max`.
 //!
-//! glibc has a heap for each thread, and reuses free memory only within that heap. Any thread that
-//! runs a worker allocates hot values, so in time each heap would grow to hold them all.
+//! glibc has several heaps, and reuses free memory only within one. Fibers of any heap allocate hot
+//! values, so in time each heap would grow to hold them all.
 
 use std::time::{Duration, Instant};
 

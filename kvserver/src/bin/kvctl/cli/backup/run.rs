@@ -72,6 +72,8 @@ impl Run {
         ensure!(self.log_every >= LOG_EVERY_MIN, "--log-every must be at least 10ms");
         ensure!(self.snapshot_every >= self.log_every, "--snapshot-every is below --log-every");
         let progress = Progress::interruptible(cluster.format)?;
+        // Each partition has threads, which mostly wait. They can reuse each other's memory.
+        squall_hook::limit_heaps(1);
         let access = self.keys.access(self.to.as_deref(), file)?;
         access.check_encryption(file)?;
         let report = ArchiveReport::new(access.open()?.to_string(), self.log_every);
