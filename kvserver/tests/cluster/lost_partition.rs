@@ -1,12 +1,9 @@
 //! A partition without a leader fails only the requests that need it.
 
 use std::ops::Range;
-use std::time::Duration;
 
-use bytes::Bytes;
 use nix::sys::signal::Signal;
 use serde_json::Value;
-use squall_client::{KvClient, KvClientError};
 
 use crate::blocking::block;
 use crate::harness::{Cluster, Redis, eventually, free_ports, http_get};
@@ -142,23 +139,6 @@ fn wait_ignores_a_lost_partition_of_writes_before_an_earlier_wait() {
     assert_eq!(redis.run("SET b 1;WAITAOF 1 0 0"), "OK, [1 0]");
     cluster.kill_node(node_of(&cluster, "b"));
     assert_eq!(redis.run(&format!("RPUSH {key} 1;WAITAOF 1 0 0")), "1, [1 0]");
-}
-
-#[test]
-fn batch_that_has_loaded_a_library_does_not_fail_as_not_executed() {
-    let (mut cluster, _) = start();
-    let client = KvClient::new(&cluster.config()).unwrap().with_timeout(Duration::from_secs(8));
-    client.put("b", "1").unwrap();
-    let dead = node_of(&cluster, "b");
-    cluster.kill_node(dead);
-    let mut redis = cluster.redis(cluster.others(dead)[0]);
-    assert!(redis.run("GET b").starts_with("CLUSTERDOWN"));
-
-    let library = "#!lua name=shop\nredis.register_function('one', function() return 1 end)";
-    let batch = [["FUNCTION", "LOAD", library], ["SET", "b", "2"]];
-    let result = client.execute(batch.map(|call| call.map(Bytes::from).into()).into(), false);
-    assert!(matches!(result, Err(KvClientError::Uncertain(_))), "{result:?}");
-    assert!(redis.run("FUNCTION LIST").contains("shop"));
 }
 
 #[test]

@@ -358,6 +358,13 @@ mod tests {
         serving.filter(|it| steps.concern(routes, it)).map(|it| (it, roles(&it))).collect()
     }
 
+    #[test]
+    fn failure_is_definite_only_before_a_change_of_the_shared_state() {
+        assert_eq!(after_shared_changes(NO_LEADER, &[]), NO_LEADER);
+        let failure = after_shared_changes(NO_LEADER, &[Frame::OK]);
+        assert!(matches!(failure, ExecuteFailure::Indefinite(_)), "{failure}");
+    }
+
     /// `scatter` sends nothing while a request concerns a parent.
     #[test]
     fn batch_waits_for_the_missing_children_or_is_divided_as_with_all() {
