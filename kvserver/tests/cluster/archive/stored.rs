@@ -12,6 +12,8 @@ use crate::harness::Reply;
 const STORED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/stored");
 /// Has the `NAME` under which to keep the new archive.
 const VARIABLE: &str = "SQUALL_RECORD_ARCHIVE";
+/// The default id follows from the ports, and the recorded cluster may have had the same ones.
+const NEW_ID: &str = "cluster_id=5d1f0c7e9a3b4c68b2e47f01a6d98c35";
 const LIBRARY: &str = "#!lua name=stored\n\
     redis.register_function('draw', function(keys) \
     return redis.call('RPUSH', keys[1], math.random(1e6), redis.call('TIME')[2]) end)";
@@ -34,6 +36,11 @@ const DATA: &[(&str, &str)] = &[
     ),
     ("PFADD visitors a b c;GEOADD places 13.4 52.5 a", "PFCOUNT visitors;GEOHASH places a"),
     ("ARSET array 4000000000 far;ARINSERT array a", "ARCOUNT array;ARGET array 4000000000"),
+    (
+        "JSON.SET doc $ [1.5,[true]];JSON.NUMINCRBY doc $[0] 0.1;JSON.ARRAPPEND doc $[1] null",
+        "JSON.GET doc",
+    ),
+    ("BF.RESERVE seen 0.01 2;BF.MADD seen a b c d e", "BF.INFO seen;BF.MEXISTS seen a e z"),
     ("MULTI;INCR left;INCR list;INCR right;EXEC", "MGET left right"),
     ("FCALL draw 1 called", "LRANGE called 0 -1"),
     (
@@ -150,7 +157,7 @@ fn check(dir: &Path) {
         let options = Vec::from_iter(options.iter().map(String::as_str));
         let restored = plain.restore(&options);
         assert!(encrypted.restore(&options).state == restored.state, "{options:?}");
-        let mut cluster = Cluster::prepare_to_grow(1, 1, &[]);
+        let mut cluster = Cluster::prepare_to_grow(1, 1, &[NEW_ID]);
         let (file, data) = (restored.file.to_str().unwrap(), cluster.data_dir());
         cluster.kvctl_ok(&["snapshot", "restore", file, "--data-dir", data.to_str().unwrap()]);
         cluster.start_all();
