@@ -29,7 +29,7 @@ APP = "app.kubernetes.io/name"
 ADDRESSES = (f"127.0.{1 + count // 250}.{1 + count % 250}" for count in itertools.count())
 ENTER = """mount --bind "$1/etc" /etc && mount --bind "$1/run" /run &&
     mount -t tmpfs tmpfs /var/lib && mkdir -p "$3" && mount --bind "$2" "$3" &&
-    shift 3 && exec "$@" """
+    shift 3 && cd / && exec "$@" """
 
 
 def zone_of(pod_name: str) -> str:
