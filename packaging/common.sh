@@ -34,6 +34,15 @@ need() {
     quietly "${apt[@]}" -o DPkg::Lock::Timeout=300 install --no-install-recommends "${missing[@]}"
 }
 
+# package_crates OPTION...: packages the crates that `cargo publish --workspace` would publish.
+package_crates() {
+    local excluded
+    need jq
+    mapfile -t excluded < <(cargo metadata --no-deps --format-version 1 |
+        jq -r '.packages[] | select(.publish == []) | "--exclude=\(.name)"')
+    cargo package --workspace "${excluded[@]}" "$@"
+}
+
 # quietly COMMAND...: prints the command's output only if it fails.
 quietly() {
     local output
