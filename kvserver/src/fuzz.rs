@@ -1,7 +1,7 @@
 //! Feeds mutations of valid input to every decoder of what comes from outside. Tests only.
 //!
 //! A test run is short and has a fixed seed. `SQUALL_FUZZ_SECONDS=3600 cargo test -p
-//! squall-kvserver --lib fuzz -- --include-ignored` runs each decoder for an hour with a fresh one.
+//! squall-kvserver --lib fuzz` runs each decoder for an hour with a fresh one.
 //! A failure prints its input, which belongs among that decoder's samples.
 
 use std::fs;
