@@ -416,8 +416,12 @@ impl Cluster {
         Pid::from_raw(number.try_into().unwrap())
     }
 
+    /// After SIGSTOP, waits for the stop: until then, the node's other threads still serve.
     pub fn signal(&self, id: u64, signal: Signal) {
         kill(self.pid(id), signal).unwrap();
+        if signal == Signal::SIGSTOP {
+            eventually("the node has stopped", || has_stopped(self.pid(id)).then_some(()));
+        }
     }
 
     /// Sends SIGKILL, and reaps the node unless a supervisor owns it.
@@ -640,4 +644,11 @@ pub fn files_below(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
         }
     }
     files
+}
+
+/// Returns whether no thread of the process runs or can be woken.
+fn has_stopped(process: Pid) -> bool {
+    let threads = fs::read_dir(format!("/proc/{process}/task")).into_iter().flatten();
+    let mut texts = threads.flat_map(|it| fs::read_to_string(it?.path().join("status")));
+    !texts.any(|text| text.contains("State:\tR") || text.contains("State:\tS"))
 }
