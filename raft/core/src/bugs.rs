@@ -1,4 +1,4 @@
-//! Planted bugs that the simulation must find. Real systems have shipped each of them.
+//! Planted bugs that the simulation must find.
 //!
 //! A bug is active only with the feature `planted-bugs`, and only if [`VARIABLE`] names it. Other
 //! builds compile it out. `sim/README.md` lists what finds each bug.
