@@ -20,8 +20,8 @@ pub(super) fn verify(mut groups: Groups, since_ms: u64) -> Result<Rehearsal, Arc
     for (group, catalog) in groups.catalogs() {
         let mut verifier = Verifier { groups: &mut groups, group, catalog, result: &mut result };
         match verifier.check_group(since_ms).map_err(|error| error.in_group(group)) {
-            // The damage that is known matters more.
-            Err(error) if !result.problems.is_empty() => log::warn!("{error}"),
+            // A failure would hide the damage that is known.
+            Err(error) if !result.problems.is_empty() => result.problems.push(error),
             checked => checked?,
         }
     }

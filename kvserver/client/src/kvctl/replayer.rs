@@ -97,7 +97,7 @@ pub struct Rehearsal {
     pub snapshots: u64,
     pub compared: u64,
     pub replayed: u64,
-    /// The objects that are missing or damaged.
+    /// The objects that are missing or damaged; after those, also why a group was not checked.
     pub problems: Vec<ArchiveError>,
 }
 
