@@ -2,8 +2,10 @@
 
 use std::ops::Range;
 
+use bytes::Bytes;
 use nix::sys::signal::Signal;
 use serde_json::Value;
+use squall_client::{KvClient, Reply};
 
 use crate::blocking::block;
 use crate::harness::{Cluster, Redis, eventually, free_ports, http_get};
@@ -139,6 +141,41 @@ fn wait_ignores_a_lost_partition_of_writes_before_an_earlier_wait() {
     assert_eq!(redis.run("SET b 1;WAITAOF 1 0 0"), "OK, [1 0]");
     cluster.kill_node(node_of(&cluster, "b"));
     assert_eq!(redis.run(&format!("RPUSH {key} 1;WAITAOF 1 0 0")), "1, [1 0]");
+}
+
+/// Returns the replies to a batch that loads a library and then runs `command`.
+fn load_library_before(client: &KvClient, command: &str) -> Vec<Reply> {
+    let library = "#!lua name=shop\nredis.register_function('one', function() return 1 end)";
+    let words = |words: Vec<&str>| Vec::from_iter(words.iter().map(|it| it.to_string().into()));
+    let batch: [Vec<Bytes>; 2] =
+        [vec!["FUNCTION", "LOAD", library], command.split(' ').collect()].map(words);
+    client.execute(batch.into(), false).unwrap()
+}
+
+#[test]
+fn batch_loads_its_library_once_if_the_partition_lacks_the_session() {
+    let (mut cluster, _) = start();
+    let (dead, key) = (node_of(&cluster, "b"), key_elsewhere(&cluster));
+    cluster.kill_node(dead);
+    for id in cluster.others(dead) {
+        assert!(cluster.redis(id).run("GET b").starts_with("CLUSTERDOWN"));
+    }
+    let client = KvClient::new(&cluster.config()).unwrap();
+    client.put(&key, "1").unwrap();
+    cluster.start_node(dead);
+    eventually("the partition is back", || client.get("b").ok());
+
+    assert_eq!(load_library_before(&client, "SET b 2"), [Reply::bulk("shop"), Reply::OK]);
+}
+
+#[test]
+fn batch_gets_the_reply_to_its_library_if_the_partition_refuses_the_rest() {
+    let cluster = Cluster::start(&["partitions=4", "feature_level_max=6"]);
+    let client = KvClient::new(&cluster.config()).unwrap();
+    let replies = load_library_before(&client, "JSON.SET b $ 1");
+    let [library, Reply::Error(refusal)] = &replies[..] else { panic!("{replies:?}") };
+    assert_eq!(*library, Reply::bulk("shop"));
+    assert!(refusal.contains("feature level 7"), "{refusal}");
 }
 
 #[test]

@@ -176,7 +176,8 @@ impl KvClient {
     /// In a divided store, the commands of each partition run together, and partitions in any
     /// order. [`KvClientError::Uncertain`] may then mean that only some partitions have run theirs.
     /// If a command has keys of several slots, the batch is one transaction. When that fails, each
-    /// command gets the error reply, which is `UNCERTAIN` if it may have run.
+    /// command gets the error reply, which is `UNCERTAIN` if it may have run. The commands that a
+    /// partition refuses after a leading `FUNCTION LOAD` or `CONFIG SET` get that reply too.
     pub fn execute(
         &self,
         commands: Vec<Vec<Bytes>>,

@@ -239,16 +239,19 @@ impl Dispatcher {
             0 | 1 => Extent::OneGroup,
             _ => Extent::SeveralGroups,
         };
-        if extent == Extent::SeveralGroups {
-            self.check_sessions(request, &steps)?;
-        }
         // Later calls may use what these load.
         let leading = steps.0.iter().take_while(|(call, _)| is_shared(call));
+        if extent == Extent::SeveralGroups || leading.clone().next().is_some() {
+            self.check_sessions(request, &steps)?;
+        }
         let mut replies =
             Vec::from_iter(leading.map(|(call, _)| self.change_shared(connection, call)));
         let reservation = Reservation::new(&self.table);
         let batch = ClientBatch { dispatcher: self, request, steps: &steps, extent, reservation };
-        let mut parts = batch.run().map_err(|failure| after_shared_changes(failure, &replies))?;
+        let mut parts = match batch.run() {
+            Ok(parts) => parts,
+            Err(failure) => return after_shared_changes(replies, failure, steps.0.len()),
+        };
         // A split may have divided its keys on the way.
         let latest = self.table.routes();
         if latest.version() != routes.version() && reads_across(latest) {
@@ -287,7 +290,7 @@ impl Dispatcher {
         Ok(BatchOutcome::complete(replies))
     }
 
-    /// Fails if a partition has forgotten the session, before any other runs its part of a write.
+    /// Fails if a partition has forgotten the session, before any other group runs a write.
     /// It sends a placeholder with the number of the previous request, which has ended.
     fn check_sessions(&self, request: &Request, steps: &Steps) -> Result<(), ExecuteFailure> {
         // Number 1 would open a session. After it, all partitions have the session.
@@ -321,13 +324,27 @@ fn is_shared(call: &Call) -> bool {
     call.spec.action.reach == Reach::Shared
 }
 
-/// Returns the failure of a batch whose first calls, which change the shared state, had `replies`.
-fn after_shared_changes(failure: ExecuteFailure, replies: &[Frame]) -> ExecuteFailure {
+/// Ends a batch of `length` calls that the partitions have failed. Its first calls, which change
+/// the shared state, had `replies`.
+fn after_shared_changes(
+    mut replies: Vec<Frame>,
+    failure: ExecuteFailure,
+    length: usize,
+) -> Dispatched {
+    use ExecuteFailure::{DiskFull, Indefinite, OutOfMemory, Refused, Session};
+    let is_refusal = |it: &Frame| matches!(it, Frame::Error(it) if !it.starts_with("UNCERTAIN"));
+    if replies.iter().all(is_refusal) {
+        return Err(failure);
+    }
     match failure {
         // After a session's failure, the client repeats the batch in a new session.
-        ExecuteFailure::Indefinite(_) | ExecuteFailure::Session(_) => failure,
-        _ if replies.is_empty() => failure,
-        _ => ExecuteFailure::Indefinite(format!("only its first commands may have run: {failure}")),
+        Indefinite(_) | Session(_) => Err(failure),
+        // A retry would only repeat the changes. An earlier attempt may have run the other calls.
+        Refused(_) | OutOfMemory(_) | DiskFull(_) => {
+            replies.resize(length, BackendError::Uncertain(failure.to_string()).into());
+            Ok(BatchOutcome::complete(replies))
+        }
+        _ => Err(Indefinite(format!("only its first commands may have run: {failure}"))),
     }
 }
 
@@ -360,9 +377,12 @@ mod tests {
 
     #[test]
     fn failure_is_definite_only_before_a_change_of_the_shared_state() {
-        assert_eq!(after_shared_changes(NO_LEADER, &[]), NO_LEADER);
-        let failure = after_shared_changes(NO_LEADER, &[Frame::OK]);
-        assert!(matches!(failure, ExecuteFailure::Indefinite(_)), "{failure}");
+        let failure_after = |replies| after_shared_changes(replies, NO_LEADER, 2).unwrap_err();
+        assert_eq!(failure_after(Vec::new()), NO_LEADER);
+        assert_eq!(failure_after(vec![BackendError::NoLeader.into()]), NO_LEADER);
+        for reply in [Frame::OK, BackendError::Uncertain("lost".into()).into()] {
+            assert!(matches!(failure_after(vec![reply]), ExecuteFailure::Indefinite(_)));
+        }
     }
 
     /// `scatter` sends nothing while a request concerns a parent.
