@@ -23,7 +23,7 @@ const CLIENTS: u32 = 64;
 /// Each node leads two of them, so it does not matter which node has the clients.
 const SPLIT: u16 = 6;
 /// A count is the least of so many bursts. Periodic work and a divided bundle only add to it.
-const ROUNDS: u32 = 5;
+const ROUNDS: u32 = 8;
 /// The first bursts open sessions and connections, and grow the buffers.
 const WARM_UP_ROUNDS: u32 = 4;
 /// Above the time for which an idle leader defers a peer.

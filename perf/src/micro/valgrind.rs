@@ -22,6 +22,14 @@ const LIBRARY: [(&str, &str); 2] =
 const IS_SLOW: u64 = 0;
 const STOPPED_AT_NS: u64 = 8;
 const CONTROL_BYTES: u64 = 16;
+/// Settings of glibc that make the counts steady.
+const TUNABLES: [&str; 3] = [
+    // Fast bins defer the merging of free memory, so a round could pay for all earlier ones.
+    "glibc.malloc.mxfast=0",
+    // valgrind counts each byte of `rep movsb` and `rep stosb` as an instruction.
+    "glibc.cpu.x86_rep_movsb_threshold=0xffffffff",
+    "glibc.cpu.x86_rep_stosb_threshold=0xffffffff",
+];
 /// Rust's allocator calls these.
 const ALLOCATORS: [&str; 4] = ["malloc", "calloc", "realloc", "posix_memalign"];
 
@@ -130,6 +138,7 @@ fn launcher(folder: &Path) -> Result<Vec<OsString>> {
         "env",
         &format!("LD_PRELOAD={folder}/library.so"),
         &format!("SLOW_CLOCK_SWITCH={folder}/switch"),
+        &format!("GLIBC_TUNABLES={}", TUNABLES.join(":")),
         // callgrind aborts when the watchdog sends its signal to a worker.
         "SQUALL_WATCHDOG_MS=0",
         "SQUALL_SPARE_THREADS=0",
