@@ -40,6 +40,7 @@ impl AdminClient {
     }
 
     /// Returns once each partition also has as many voters as it should.
+    #[cfg(feature = "tools")]
     pub(super) fn wait_for_all_voters(&mut self, leader: Option<u64>) -> Result<(), AdminError> {
         self.wait_for_survey(leader, |survey| {
             describe_partitions_behind(survey).or_else(|| describe_lack_of_voters(survey))
@@ -100,6 +101,7 @@ fn describe_partitions_behind(survey: &Survey) -> Option<String> {
     (behind > 0).then_some(state)
 }
 
+#[cfg(feature = "tools")]
 fn describe_lack_of_voters(survey: &Survey) -> Option<String> {
     let short = survey.redundancies().into_iter().find(|it| it.voters.len() < it.voters_wanted)?;
     let (name, count, wanted) = (short.name(), short.voters.len(), short.voters_wanted);
