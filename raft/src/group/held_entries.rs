@@ -31,10 +31,10 @@ impl HeldEntries {
         Self { bytes_max, ..Self::default() }
     }
 
-    /// Records that a reader needs the entries from `first` on.
+    /// Records that a reader needs the entries from `first` on. With 0 it needs all, as with 1.
     pub fn set_reader(&mut self, id: u64, first: Index, now: Instant) {
         if self.readers.len() < READERS_MAX || self.readers.contains_key(&id) {
-            self.readers.insert(id, (first, now));
+            self.readers.insert(id, (first.max(1), now));
         }
     }
 
@@ -105,6 +105,13 @@ mod tests {
 
     fn read(held: &HeldEntries, first: Index, bytes_max: usize) -> Option<Vec<Index>> {
         Some(held.read(first, bytes_max)?.iter().map(|entry| entry.index).collect())
+    }
+
+    #[test]
+    fn reader_without_entries_needs_the_first_that_a_log_can_have() {
+        let mut held = HeldEntries::new(400);
+        held.set_reader(1, 0, Instant::now());
+        assert_eq!(held.first_needed(), Some(1));
     }
 
     #[test]
