@@ -129,7 +129,10 @@ mod tests {
     #[test]
     fn allocation_before_the_cache_is_not_taken_for_it() {
         thread_local!(static NEIGHBOUR: Cell<usize> = const { Cell::new(0) });
-        let cache = MallocCache::of_this_thread().expect("the tests use glibc's malloc");
+        let Some(cache) = MallocCache::of_this_thread() else {
+            let has_other_allocator = std::env::var_os("LD_PRELOAD").is_some();
+            return assert!(has_other_allocator, "the cache of glibc's malloc was not found");
+        };
         NEIGHBOUR.set(cache.address - 48);
         let neighbour = NEIGHBOUR.with(|word| own_offset(word.as_ptr()));
         let found = MallocCache::find_among(&[neighbour, cache.offset].into_iter());
