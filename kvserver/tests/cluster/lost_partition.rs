@@ -161,7 +161,7 @@ fn batch_loads_its_library_once_if_the_partition_lacks_the_session() {
         assert!(cluster.redis(id).run("GET b").starts_with("CLUSTERDOWN"));
     }
     let client = KvClient::new(&cluster.config()).unwrap();
-    client.put(&key, "1").unwrap();
+    client.put(key, "1").unwrap();
     cluster.start_node(dead);
     eventually("the partition is back", || client.get("b").ok());
 
