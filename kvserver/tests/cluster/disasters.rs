@@ -1,6 +1,10 @@
 //! `kvctl site takeover` and `kvctl partition recover`, which work while the survivors run.
 
 use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use nix::sys::signal::Signal;
 
 use crate::harness::{Cluster, Redis, eventually, files_below};
 use crate::operator::json;
@@ -65,33 +69,91 @@ fn standby_takes_over_all_partitions() {
     take_over_and_bring_the_lost_site_back("partitions=3");
 }
 
+/// One voter in the east, and two standby nodes in the west.
+fn prepare_small_sites(setting: &str) -> Cluster {
+    let sites = "standby_site=west\nnode0site=east\nnode1site=west\nnode2site=west";
+    Cluster::prepare_to_grow(3, 3, &[sites, setting])
+}
+
+/// Stops a node, and copies the files below `dir`. The result puts them back, at a restart.
+fn remember_files(cluster: &mut Cluster, id: u64, dir: PathBuf) -> impl Fn(&mut Cluster) + use<> {
+    cluster.stop_node(id);
+    let files = files_below(&dir);
+    cluster.start_node(id);
+    move |cluster| {
+        cluster.stop_node(id);
+        files_below(&dir).keys().for_each(|file| fs::remove_file(dir.join(file)).unwrap());
+        files.iter().for_each(|(file, content)| fs::write(dir.join(file), content).unwrap());
+        cluster.start_node(id);
+        connect(cluster, id);
+    }
+}
+
+#[test]
+fn takeover_keeps_a_survivor_that_has_not_learned_the_feature_level() {
+    let mut cluster = prepare_small_sites("partitions=1");
+    cluster.start_node(3);
+    connect(&cluster, 3);
+    let dir = cluster.node_dir(3);
+    let set_back = remember_files(&mut cluster, 3, dir);
+    [1, 2].into_iter().for_each(|id| cluster.start_node(id));
+    cluster.kvctl_ok(&["wait"]);
+    // The command needs the level of a takeover.
+    assert_eq!(cluster.redis(1).run("BF.ADD filter a;SET key 1;WAIT 2 0"), "1, OK, 2");
+    cluster.kill_node(1);
+    set_back(&mut cluster);
+    assert_eq!(json(&cluster, &["site", "takeover", "west"])["lost_nodes"].to_string(), "[1]");
+    assert_eq!(connect(&cluster, 3).run("GET key"), "1");
+}
+
+#[test]
+fn takeover_below_its_feature_level_changes_nothing() {
+    let mut cluster = prepare_small_sites("feature_level_max=6");
+    cluster.start_all();
+    cluster.kvctl_ok(&["wait"]);
+    cluster.kill_node(1);
+    cluster.kvctl_fails(&["site", "takeover", "west"], 2, "needs feature level 7");
+    cluster.start_node(1);
+    assert_eq!(connect(&cluster, 1).run("SET key 1;WAIT 2 0"), "OK, 2");
+}
+
+#[test]
+fn takeover_waits_for_a_slow_survivor() {
+    let mut cluster = prepare_small_sites("partitions=1");
+    cluster.start_all();
+    cluster.kvctl_ok(&["wait"]);
+    assert_eq!(cluster.redis(1).run("BF.ADD filter a;WAIT 2 0"), "1, 2");
+    cluster.kill_node(1);
+    // Until then the command would wait in any case.
+    cluster.kvctl_ok(&["site", "takeover", "west", "--dry-run"]);
+    cluster.signal(3, Signal::SIGSTOP);
+    let outcome = std::thread::scope(|scope| {
+        let takeover = scope.spawn(|| json(&cluster, &["site", "takeover", "west"]));
+        // Longer than the silence after which the other site counts as lost.
+        std::thread::sleep(Duration::from_secs(8));
+        cluster.signal(3, Signal::SIGCONT);
+        takeover.join().unwrap()
+    });
+    assert_eq!(outcome["lost_nodes"].to_string(), "[1]");
+}
+
 /// Loses the site east. At the nodes 2 and 3, the partition of `a` lacks the last two transfers.
 /// The nodes `with_snapshots` have those in the snapshots of the others.
 fn lose_site_during_transfers(with_snapshots: &[&str]) -> Cluster {
-    let sites = "standby_site=west\nnode0site=east\nnode1site=west\nnode2site=west\npartitions=4";
-    let mut cluster = Cluster::prepare_to_grow(3, 3, &[sites]);
+    let mut cluster = prepare_small_sites("partitions=4");
     cluster.start_all();
     cluster.kvctl_ok(&["wait"]);
     let redis = &mut cluster.redis(1);
     assert_eq!(redis.run("MSET a 9 b 0 c 0;WAIT 2 0"), "OK, 2");
     let group = &json(&cluster, &["partition", "where", "a"])["partition"];
-    let dirs = [2, 3].map(|id| (id, cluster.node_dir(id).join(format!("group-{group}"))));
-    let earlier = dirs.each_ref().map(|(id, dir)| {
-        cluster.stop_node(*id);
-        let files = files_below(dir);
-        cluster.start_node(*id);
-        files
+    let set_backs = [2, 3].map(|id| {
+        let dir = cluster.node_dir(id).join(format!("group-{group}"));
+        remember_files(&mut cluster, id, dir)
     });
     assert_eq!(redis.run("MSET a 5 b 4;MSET b 1 c 3;SET d 1;WAIT 2 0"), "OK, OK, OK, 2");
     with_snapshots.iter().for_each(|id| drop(cluster.kvctl_ok(&["compact", id])));
     cluster.kill_node(1);
-    for ((id, dir), files) in dirs.into_iter().zip(earlier) {
-        cluster.stop_node(id);
-        files_below(&dir).keys().for_each(|file| fs::remove_file(dir.join(file)).unwrap());
-        files.iter().for_each(|(file, content)| fs::write(dir.join(file), content).unwrap());
-        cluster.start_node(id);
-        connect(&cluster, id);
-    }
+    set_backs.iter().for_each(|set_back| set_back(&mut cluster));
     cluster
 }
 
@@ -125,7 +187,7 @@ fn takeover_waits_until_an_idle_standby_has_missed_its_leader() {
     cluster.start_all();
     cluster.kvctl_ok(&["wait"]);
     // The group becomes idle.
-    std::thread::sleep(std::time::Duration::from_secs(5));
+    std::thread::sleep(Duration::from_secs(5));
     cluster.kill_node(1);
     let output = cluster.kvctl(&["site", "takeover", "west", "--dry-run", "--timeout", "1"]);
     assert!(output.status.success(), "{output:?}");

@@ -49,6 +49,10 @@ pub struct Takeover {
 pub struct LogEnds {
     /// The number of the node's last [`Takeover`]; 0 without one.
     pub takeovers: u16,
+    /// The highest feature level in the root's state or log. All members had it, but a node that
+    /// lags may know only a lower one. `None` from a node that checks the level in its fence.
+    #[serde(default)]
+    pub level: Option<u32>,
     /// Of the replicas that have data.
     pub groups: BTreeMap<GroupId, LogEnd>,
 }

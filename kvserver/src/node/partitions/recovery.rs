@@ -9,8 +9,9 @@ use squall_api::features;
 use squall_api::partitions::{GroupId, LogEnd, LogEnds, RecoveryRequest, Takeover};
 use squall_archive::record_head;
 use squall_client::execute::needs_upgrade;
+use squall_kvserver_core::state_machine::Entry;
 use squall_raft::RaftError;
-use squall_raft::core::types::{Index, NodeId, Term};
+use squall_raft::core::types::{EntryKind, Index, NodeId, Term};
 
 use super::{Partitions, rebuild, rewind, takeover};
 use crate::node::request::Replica;
@@ -23,7 +24,7 @@ impl Partitions {
     pub fn serve_recovery(&self, body: &[u8]) -> io::Result<Bytes> {
         let mut parts = body.splitn(2, |byte| *byte == b'\n');
         let request = serde_json::from_slice(parts.next().unwrap_or_default())?;
-        let (root, dir) = (&self.table.root().shared, &self.factory.startup.dir);
+        let dir = &self.factory.startup.dir;
         match request {
             RecoveryRequest::LogEnds => {}
             RecoveryRequest::Entries { group, after } => return self.read_entries(group, after),
@@ -41,7 +42,7 @@ impl Partitions {
                 }
                 return Ok(serde_json::to_vec(&locks)?.into());
             }
-            RecoveryRequest::Fence(_) if root.gauges.level() < features::RECOVERIES => {
+            RecoveryRequest::Fence(_) if self.node.levels.own() < features::RECOVERIES => {
                 return Err(io::Error::other(needs_upgrade(features::RECOVERIES)));
             }
             RecoveryRequest::Fence(takeover) => self.node.origins.fence(takeover)?,
@@ -76,7 +77,18 @@ impl Partitions {
             Some((replica.group_id(), LogEnd { term: last.term, index: last.index, current_term }))
         };
         let takeovers = self.table.node.origins.takeovers();
-        LogEnds { takeovers, groups: self.table.replicas().filter_map(end_of).collect() }
+        let groups = self.table.replicas().filter_map(end_of).collect();
+        LogEnds { takeovers, level: Some(self.logged_level()), groups }
+    }
+
+    /// After a restart without a leader, a node cannot apply the last entries of its log.
+    fn logged_level(&self) -> u32 {
+        let root = &self.table.root().shared;
+        let tail = root.group.log_tail(Some(root.group.applied()), ENTRIES_BYTES_MAX);
+        let unapplied = tail.and_then(|tail| tail.entries).unwrap_or_default();
+        let commands = unapplied.iter().filter(|entry| entry.kind == EntryKind::Command);
+        let requests = commands.flat_map(|entry| Entry::decode_all(&entry.data)).flatten();
+        requests.filter_map(|request| request.proposal.level).fold(root.gauges.level(), u32::max)
     }
 
     fn running(&self, group: GroupId) -> io::Result<Arc<Replica>> {

@@ -11,8 +11,9 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
 use serde_json::json;
+use squall_api::features;
 use squall_api::partitions::{GroupId, NodeReport, Redundancy, Survey};
-use squall_api::sites::SwitchRequest;
+use squall_api::sites::{SiteMember, SwitchRequest};
 use squall_archive::Utc;
 use squall_client::AdminClient;
 
@@ -125,6 +126,7 @@ impl Takeover {
         let reports = observe_silence(&mut admin, time_to_notice(cluster), &line)?;
         let scene = Scene::of(&reports);
         self.check(&mut admin, &reports, &scene)?;
+        check_level(&mut admin, &scene.survivors)?;
         let loss =
             (!scene.down.is_empty()).then(|| Loss::of(&mut admin, &reports, &scene)).transpose()?;
         let mut cut = self.find_cut(cluster, &mut admin, &scene, &line)?;
@@ -337,19 +339,55 @@ fn follower(reports: &Reports) -> Option<u64> {
     reports.values().find(follows).map(|report| report.node_id)
 }
 
+/// Returns whether a silent member may be only slow: it has responded before, or another node of
+/// its site responds.
+fn misses_survivor(scene: &Scene, members: &[SiteMember], have_responded: &BTreeSet<u64>) -> bool {
+    let site_of = |id: &u64| members.iter().find(|member| member.node_id == *id)?.site.as_ref();
+    let sites = BTreeSet::from_iter(scene.survivors.iter().filter_map(site_of));
+    let is_beside_survivor = |id| site_of(id).is_some_and(|site| sites.contains(site));
+    scene.lost.iter().any(|id| have_responded.contains(id) || is_beside_survivor(id))
+}
+
 /// Returns the reports once the root has a quorum, or has had none for [`SILENCE_MIN`]. The nodes
-/// get `timeout` more to notice that their leader is gone.
+/// get `timeout` more to notice that their leader is gone. So does a survivor that is slow, because
+/// a takeover would leave it out for good, with the writes that only it has.
 fn observe_silence(admin: &mut AdminClient, timeout: Duration, line: &Progress) -> Result<Reports> {
     let started = Instant::now();
+    // If this fails, the reports fail too, and say why.
+    let members = admin.sites().map(|sites| sites.members).unwrap_or_default();
+    let mut have_responded = BTreeSet::new();
     loop {
         let reports = admin.partition_reports()?;
-        let silence = SILENCE_MIN + follower(&reports).map_or(Duration::ZERO, |_| timeout);
-        if Scene::of(&reports).root.has_quorum() || started.elapsed() >= silence {
+        have_responded.extend(reports.keys());
+        let scene = Scene::of(&reports);
+        let is_slow = misses_survivor(&scene, &members, &have_responded);
+        let wait = if scene.root.has_quorum() {
+            let is_half_done = !scene.down.is_empty() && !scene.needs_lost_voter;
+            if is_half_done && is_slow { timeout } else { Duration::ZERO }
+        } else if is_slow || follower(&reports).is_some() {
+            SILENCE_MIN + timeout
+        } else {
+            SILENCE_MIN
+        };
+        if started.elapsed() >= wait {
             return Ok(reports);
         }
-        line.show(format_args!("waiting for the voters to respond"))?;
+        line.show(format_args!("waiting for the other nodes to respond"))?;
         sleep(POLL_INTERVAL);
     }
+}
+
+/// Fails unless the cluster has had the feature level. One survivor that knows so is enough.
+fn check_level(admin: &mut AdminClient, survivors: &[u64]) -> Result<()> {
+    for id in survivors {
+        if admin.log_ends(*id)?.level.is_none_or(|level| level >= features::RECOVERIES) {
+            return Ok(());
+        }
+    }
+    bail!(
+        "a takeover needs feature level {}, so nothing was changed; see `kvserver recover --help`",
+        features::RECOVERIES
+    )
 }
 
 /// Makes the survivors refuse all other nodes.
