@@ -112,12 +112,13 @@ fn takeover_below_its_feature_level_changes_nothing() {
     cluster.start_all();
     cluster.kvctl_ok(&["wait"]);
     cluster.kill_node(1);
-    cluster.kvctl_fails(&["site", "takeover", "west"], 2, "needs feature level 7");
+    cluster.kvctl_fails(&["site", "takeover", "west"], 2, "level 7, so nothing was changed");
     cluster.start_node(1);
     assert_eq!(connect(&cluster, 1).run("SET key 1;WAIT 2 0"), "OK, 2");
 }
 
 #[test]
+#[ignore = "long: `make test-long`"]
 fn takeover_waits_for_a_slow_survivor() {
     let mut cluster = prepare_small_sites("partitions=1");
     cluster.start_all();

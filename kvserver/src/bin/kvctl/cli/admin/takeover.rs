@@ -25,6 +25,8 @@ use crate::cli::{Cluster, NOT_DONE};
 
 /// The voters must stay silent for this long, so that an election is not taken for a disaster.
 const SILENCE_MIN: Duration = Duration::from_secs(3);
+/// How long a node that has probably survived may be silent.
+const SLOW_NODE_WAIT: Duration = Duration::from_secs(20);
 /// An idle leader sends rarely, so its followers miss it only after several election timeouts.
 const ELECTIONS_TO_NOTICE: u32 = 12;
 /// A standby node with a lower lag still receives the log of a leader.
@@ -339,37 +341,54 @@ fn follower(reports: &Reports) -> Option<u64> {
     reports.values().find(follows).map(|report| report.node_id)
 }
 
-/// Returns whether a silent member may be only slow: it has responded before, or another node of
-/// its site responds.
-fn misses_survivor(scene: &Scene, members: &[SiteMember], have_responded: &BTreeSet<u64>) -> bool {
-    let site_of = |id: &u64| members.iter().find(|member| member.node_id == *id)?.site.as_ref();
-    let sites = BTreeSet::from_iter(scene.survivors.iter().filter_map(site_of));
-    let is_beside_survivor = |id| site_of(id).is_some_and(|site| sites.contains(site));
-    scene.lost.iter().any(|id| have_responded.contains(id) || is_beside_survivor(id))
+/// Tells the silent members that may be only slow. A takeover would leave them out for good, with
+/// the writes that only they have.
+struct SlowNodes {
+    members: Vec<SiteMember>,
+    started: Instant,
+    last_responses: BTreeMap<u64, Instant>,
+}
+
+impl SlowNodes {
+    fn new(admin: &mut AdminClient) -> Self {
+        // Without the sites, every silent member may be slow.
+        let members = admin.sites().map(|sites| sites.members).unwrap_or_default();
+        Self { members, started: Instant::now(), last_responses: BTreeMap::new() }
+    }
+
+    fn record(&mut self, scene: &Scene) {
+        self.last_responses.extend(scene.survivors.iter().map(|id| (*id, Instant::now())));
+    }
+
+    /// A node may be slow if it has responded before, or if it shares a site with one that does.
+    fn is_any_awaited(&self, scene: &Scene) -> bool {
+        let site_of = |id: &u64| self.members.iter().find(|it| it.node_id == *id)?.site.as_ref();
+        let sites = BTreeSet::from_iter(scene.survivors.iter().map(site_of));
+        let silent_since = |id| {
+            let is_beside_survivor = sites.contains(&site_of(id));
+            self.last_responses.get(id).or(is_beside_survivor.then_some(&self.started))
+        };
+        scene.lost.iter().filter_map(silent_since).any(|since| since.elapsed() < SLOW_NODE_WAIT)
+    }
 }
 
 /// Returns the reports once the root has a quorum, or has had none for [`SILENCE_MIN`]. The nodes
-/// get `timeout` more to notice that their leader is gone. So does a survivor that is slow, because
-/// a takeover would leave it out for good, with the writes that only it has.
+/// get `timeout` more to notice that their leader is gone. It also waits for [`SlowNodes`].
 fn observe_silence(admin: &mut AdminClient, timeout: Duration, line: &Progress) -> Result<Reports> {
+    let mut slow_nodes = SlowNodes::new(admin);
     let started = Instant::now();
-    // If this fails, the reports fail too, and say why.
-    let members = admin.sites().map(|sites| sites.members).unwrap_or_default();
-    let mut have_responded = BTreeSet::new();
     loop {
         let reports = admin.partition_reports()?;
-        have_responded.extend(reports.keys());
         let scene = Scene::of(&reports);
-        let is_slow = misses_survivor(&scene, &members, &have_responded);
-        let wait = if scene.root.has_quorum() {
+        slow_nodes.record(&scene);
+        let is_settled = if scene.root.has_quorum() {
             let is_half_done = !scene.down.is_empty() && !scene.needs_lost_voter;
-            if is_half_done && is_slow { timeout } else { Duration::ZERO }
-        } else if is_slow || follower(&reports).is_some() {
-            SILENCE_MIN + timeout
+            !(is_half_done && slow_nodes.is_any_awaited(&scene))
         } else {
-            SILENCE_MIN
+            let silence = SILENCE_MIN + follower(&reports).map_or(Duration::ZERO, |_| timeout);
+            started.elapsed() >= silence && !slow_nodes.is_any_awaited(&scene)
         };
-        if started.elapsed() >= wait {
+        if is_settled {
             return Ok(reports);
         }
         line.show(format_args!("waiting for the other nodes to respond"))?;
@@ -379,15 +398,16 @@ fn observe_silence(admin: &mut AdminClient, timeout: Duration, line: &Progress) 
 
 /// Fails unless the cluster has had the feature level. One survivor that knows so is enough.
 fn check_level(admin: &mut AdminClient, survivors: &[u64]) -> Result<()> {
+    let mut highest = None;
     for id in survivors {
-        if admin.log_ends(*id)?.level.is_none_or(|level| level >= features::RECOVERIES) {
-            return Ok(());
-        }
+        highest = highest.max(admin.log_ends(*id)?.level);
     }
-    bail!(
+    ensure!(
+        highest.is_none_or(|level| level >= features::RECOVERIES),
         "a takeover needs feature level {}, so nothing was changed; see `kvserver recover --help`",
         features::RECOVERIES
-    )
+    );
+    Ok(())
 }
 
 /// Makes the survivors refuse all other nodes.
