@@ -1,6 +1,7 @@
 //! `kvctl doctor` and `kvctl status --since`. `tests/console/` has the same in a browser.
 
 use serde_json::Value;
+use squall_health::Span;
 
 use crate::harness::{Cluster, eventually};
 use crate::refused_client::{WRONG_PASSWORD, assert_refused};
@@ -83,6 +84,24 @@ fn wrong_password_is_named_though_another_node_is_down() {
     let (code, text) = eventually("the doctor names it", || finding(&cluster, "refused"));
     assert!(code == 2 && text.contains("`password`"), "{text}");
     assert_eq!([finding(&cluster, "no_leader"), finding(&cluster, "unreachable")], [None, None]);
+}
+
+#[test]
+fn crash_of_a_new_cluster_is_an_outage() {
+    let mut cluster = Cluster::start(&[]);
+    for id in 1..=3 {
+        let file = cluster.node_dir(id).join("availability.jsonl");
+        let saved = eventually("the record is saved", || std::fs::read_to_string(&file).ok());
+        let length_ms = |line| serde_json::from_str::<Span>(line).unwrap().length_ms();
+        let saved_ms: u64 = saved.lines().map(length_ms).sum();
+        assert!(saved_ms < 55_000, "only the save of each minute has come: {saved}");
+    }
+    cluster.kill_all();
+    cluster.start_all();
+
+    eventually("the outage is on record", || {
+        availability(&cluster)["down_ms"].as_u64().filter(|ms| *ms > 0)
+    });
 }
 
 #[test]

@@ -103,6 +103,11 @@ impl Journal {
         spans.into()
     }
 
+    /// Returns whether the record has begun, and has nothing from a file or from a minute ago.
+    pub fn is_new(&self) -> bool {
+        self.closed.is_empty() && !self.open.is_empty()
+    }
+
     /// Returns the sums since the process started.
     pub fn totals(&self) -> Totals {
         self.open.iter().fold(self.totals, |sum, tick| sum.plus(&tick.span))

@@ -192,8 +192,12 @@ impl History {
     /// slow disk must not delay [`Self::record`].
     pub fn keep_saved(&self, shared: &Shared) {
         let mut saved_at = Instant::now();
+        let mut has_saved_start = false;
         while shared.is_running() {
-            if saved_at.elapsed() >= SAVE_INTERVAL {
+            // An outage counts only from the first record on, so a crash must not erase that one.
+            let must_save_start = !has_saved_start && self.journal.lock().is_new();
+            has_saved_start |= must_save_start;
+            if must_save_start || saved_at.elapsed() >= SAVE_INTERVAL {
                 self.week.lock().thin_out(shared.cluster_time_ms());
                 self.save();
                 saved_at = Instant::now();
