@@ -107,8 +107,7 @@ fn command_of_the_page_says_who_flushed_database_3() {
     let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/audit.md"));
     let page = page.unwrap();
     let command = page.split_once("\n$ ").unwrap().1.split_once("\n20").unwrap().0;
-    if Command::new("jq").arg("--version").output().is_err() {
-        squall_test_support::skip!("jq is not installed");
+    if !squall_test_support::has_program("jq") {
         return;
     }
     let dir = path(&cluster, 1).with_file_name("");

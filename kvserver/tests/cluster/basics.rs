@@ -149,8 +149,7 @@ fn kvctl_commands_return_their_exit_codes() {
 
 #[test]
 fn redis_cli_works_with_any_node() {
-    if Command::new("redis-cli").arg("--version").output().is_err() {
-        squall_test_support::skip!("redis-cli is not installed");
+    if !squall_test_support::has_program("redis-cli") {
         return;
     }
     let cluster = Cluster::start(&[]);

@@ -201,8 +201,7 @@ fn follower_redirects_to_the_leader_and_then_to_its_successor() {
 
 #[test]
 fn redis_cli_follows_redirections_and_checks_the_cluster() {
-    if Command::new("redis-cli").arg("--version").output().is_err() {
-        squall_test_support::skip!("redis-cli is not installed");
+    if !squall_test_support::has_program("redis-cli") {
         return;
     }
     let nodes = Nodes::start(&[PATIENT]);
@@ -214,6 +213,8 @@ fn redis_cli_follows_redirections_and_checks_the_cluster() {
     assert_eq!(redis_cli(&["-c", "-p", &port, "SET", "a", "1"]).unwrap(), "OK\n");
     let report = eventually("the check finds both replicas", || {
         let report = redis_cli(&["--cluster", "check", &format!("127.0.0.1:{port}")]);
+        // Valkey's program, which also installs itself as redis-cli, says "replicas".
+        let report = report.map(|report| report.replace("replicas", "slaves"));
         report.filter(|report| report.contains("1 keys | 16384 slots | 2 slaves"))
     });
     assert!(report.contains("[OK] All 16384 slots covered"), "{report}");

@@ -45,11 +45,7 @@ pub fn issue(folder: &Path, ip: &str, days: i32) -> [Vec<u8>; 2] {
 
 /// Skips the test unless it can make certificates.
 pub fn has_openssl() -> bool {
-    let is_installed = Command::new("openssl").arg("version").output().is_ok();
-    if !is_installed {
-        squall_test_support::skip!("openssl is not installed");
-    }
-    is_installed
+    squall_test_support::has_program("openssl")
 }
 
 pub fn settings(folder: &str) -> [String; 3] {
@@ -221,8 +217,7 @@ fn all_connections_use_tls_and_reject_other_authorities() {
 
 #[test]
 fn kvctl_verifies_the_server_of_a_url() {
-    if Command::new("openssl").arg("version").output().is_err() {
-        squall_test_support::skip!("openssl is not installed");
+    if !has_openssl() {
         return;
     }
     let mut cluster = Cluster::prepare(&[]);

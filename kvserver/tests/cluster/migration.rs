@@ -20,6 +20,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 use squall_client::RespClient;
+use squall_test_support::{has_program, skip};
 
 use crate::harness::{Cluster, Redis, Reply, eventually, free_ports};
 
@@ -72,6 +73,20 @@ impl Drop for Process {
     }
 }
 
+/// Skips the test unless Redis 7.0 is installed. Earlier versions lack functions. Later ones accept
+/// what the tests expect a refusal of, and some crash on the stream of `FILL` (docs/migration.md).
+fn has_redis() -> bool {
+    if !has_program("redis-server") || !has_program("redis-cli") {
+        return false;
+    }
+    let version = Command::new("redis-server").arg("--version").output().unwrap().stdout;
+    let is_suitable = version.starts_with(b"Redis server v=7.0.");
+    if !is_suitable {
+        skip!("redis-server is not version 7.0");
+    }
+    is_suitable
+}
+
 struct RedisServer {
     _process: Process,
     dir: tempfile::TempDir,
@@ -87,7 +102,7 @@ impl RedisServer {
              --sanitize-dump-payload yes --repl-diskless-sync-delay 0 --repl-backlog-size 64mb"
         );
         let child = Command::new("redis-server").args(options.split(' ')).current_dir(&dir).spawn();
-        let process = Process(child.expect("install the Debian package redis-server"));
+        let process = Process(child.expect("the test has asked `has_redis`"));
         let address = SocketAddr::from(([127, 0, 0, 1], port));
         let client = eventually("redis-server listens", || Redis::connect(address).ok());
         Self { _process: process, dir, address, client }
@@ -186,6 +201,9 @@ fn assert_refused(cluster: &Cluster, arguments: &[&str], problem: &str) {
 
 #[test]
 fn file_with_every_encoding_moves_in_and_out_unchanged() {
+    if !has_redis() {
+        return;
+    }
     let (cluster, mut source) = (Cluster::start(SMALL_LIMITS), RedisServer::filled());
     cluster.wait_for_all_features();
     source.client.run("SAVE");
@@ -228,6 +246,9 @@ fn write_until_refused(address: SocketAddr, rounds: &AtomicU64) -> String {
 
 #[test]
 fn live_import_loses_nothing_through_failover_and_reconnection() {
+    if !has_redis() {
+        return;
+    }
     let (mut cluster, mut source) = (Cluster::start_with_all_features(), RedisServer::filled());
     let (address, rounds) = (source.address, Arc::new(AtomicU64::new(0)));
     let counter = rounds.clone();
@@ -262,6 +283,9 @@ fn live_import_loses_nothing_through_failover_and_reconnection() {
 
 #[test]
 fn lagging_import_keeps_extended_keys_and_survives_interruption() {
+    if !has_redis() {
+        return;
+    }
     let (cluster, mut source) = (Cluster::start_with_all_features(), RedisServer::start());
     let mut redis = cluster.redis(1);
     // Without the expiry cycle, the source sends no DEL for `gone`.
@@ -296,6 +320,9 @@ fn lagging_import_keeps_extended_keys_and_survives_interruption() {
 
 #[test]
 fn live_import_keeps_the_lag_of_groups_and_replaces_libraries() {
+    if !has_redis() {
+        return;
+    }
     let (cluster, mut source) = (Cluster::start_with_all_features(), RedisServer::start());
     let (mut redis, load) = (cluster.redis(1), ["FUNCTION", "LOAD", LIBRARY]);
     redis.call(&load);
@@ -314,6 +341,9 @@ fn live_import_keeps_the_lag_of_groups_and_replaces_libraries() {
 
 #[test]
 fn migrate_moves_keys_both_ways_and_keeps_a_changed_one() {
+    if !has_redis() {
+        return;
+    }
     let (cluster, mut other) = (Cluster::start_with_all_features(), RedisServer::filled());
     let (mut redis, here) = (cluster.redis(2), cluster.redis_address(2));
     let migrate = |to: SocketAddr, rest: &str| {

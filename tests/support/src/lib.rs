@@ -26,6 +26,20 @@ pub fn report_skip(reason: fmt::Arguments<'_>) {
     assert!(env::var_os("SQUALL_TEST_NO_SKIPS").is_none(), "this run must skip no test: {reason}");
 }
 
+/// Returns whether `program` is in `PATH`, and reports a skip if it is not.
+///
+/// # Panics
+/// As [`skip!`] does.
+#[must_use]
+pub fn has_program(program: &str) -> bool {
+    let path = env::var_os("PATH").unwrap_or_default();
+    let is_installed = env::split_paths(&path).any(|folder| folder.join(program).is_file());
+    if !is_installed {
+        skip!("{program} is not installed");
+    }
+    is_installed
+}
+
 fn test_name() -> String {
     thread::current().name().unwrap_or_default().to_owned()
 }

@@ -111,6 +111,9 @@ fn tls_needs_a_trusted_certificate() {
     if is_child() {
         return report_round_trip();
     }
+    if !squall_test_support::has_program("openssl") {
+        return;
+    }
     let folder = tempdir().unwrap();
     for name in ["server", "other"] {
         let words = format!(

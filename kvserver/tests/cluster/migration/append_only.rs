@@ -21,6 +21,9 @@ fn gzip(path: &Path) {
 
 #[test]
 fn directory_of_a_running_server_arrives_whole() {
+    if !has_redis() {
+        return;
+    }
     let (cluster, mut source) = (Cluster::start_with_all_features(), RedisServer::filled());
     let directory = source.dir.path().join("appendonlydir");
     source.client.run("CONFIG SET aof-timestamp-enabled yes appendfsync always appendonly yes");

@@ -65,6 +65,9 @@ fn assert_fails(cluster: &Cluster, arguments: &[&str], code: i32, problem: &str)
 
 #[test]
 fn target_follows_every_kind_of_change() {
+    if !has_redis() {
+        return;
+    }
     let (cluster, mut target) = (Cluster::single_node(&[]), RedisServer::start());
     let mut redis = cluster.redis(1);
     fill(&mut redis);
@@ -100,6 +103,9 @@ fn target_follows_every_kind_of_change() {
 
 #[test]
 fn large_queue_costs_only_its_traffic() {
+    if !has_redis() {
+        return;
+    }
     let (cluster, mut target) = (Cluster::single_node(&[]), RedisServer::start());
     let mut redis = cluster.redis(1);
     redis.call(&["EVAL", "for i = 1, 50000 do redis.call('RPUSH', 'queue', i) end", "0"]);
@@ -143,6 +149,9 @@ fn write_until_read_only(nodes: &[SocketAddr], key: &str, progress: &AtomicU64) 
 #[test]
 #[ignore = "long: `make test-long`"]
 fn export_under_load_loses_nothing_through_failovers_and_reconnection() {
+    if !has_redis() {
+        return;
+    }
     let (mut cluster, mut target) = (Cluster::start_with_all_features(), RedisServer::start());
     fill(&mut cluster.redis(1));
     let nodes = [1, 2, 3].map(|id| cluster.redis_address(id));
@@ -181,6 +190,9 @@ fn export_under_load_loses_nothing_through_failovers_and_reconnection() {
 #[test]
 #[ignore = "long: `make test-long`"]
 fn lagging_export_keeps_extended_keys_and_copies_again_beyond_the_feed() {
+    if !has_redis() {
+        return;
+    }
     let cluster = Cluster::single_node(&["watch_history_bytes=65536"]);
     let (mut redis, mut target) = (cluster.redis(1), RedisServer::start());
     fill(&mut redis);
@@ -205,6 +217,9 @@ fn lagging_export_keeps_extended_keys_and_copies_again_beyond_the_feed() {
 
 #[test]
 fn difference_at_the_target_prevents_the_switch_over() {
+    if !has_redis() {
+        return;
+    }
     let (cluster, mut target) = (Cluster::single_node(&[]), RedisServer::start());
     let mut redis = cluster.redis(1);
     redis.run("RPUSH list a b;SET text a EX 9000;XADD s 1 a b;XGROUP CREATE s g 0");
@@ -220,6 +235,9 @@ fn difference_at_the_target_prevents_the_switch_over() {
 
 #[test]
 fn target_that_cannot_hold_the_data_is_named() {
+    if !has_redis() {
+        return;
+    }
     let (cluster, mut target) = (Cluster::single_node(&[]), RedisServer::start());
     let (mut redis, address) = (cluster.redis(1), &*target.address.to_string());
     redis.run("DEBUG POPULATE 500 key 10000");
@@ -259,6 +277,9 @@ fn target_that_is_loading_does_not_count_as_empty() {
 
 #[test]
 fn cluster_with_old_members_gives_a_file_and_refuses_a_live_export() {
+    if !has_redis() {
+        return;
+    }
     let (cluster, target) = (Cluster::start(&["feature_level_max=5"]), RedisServer::start());
     assert_fails(&cluster, &[&target.address.to_string()], 2, "upgrade all members");
     let mut redis = cluster.redis(1);

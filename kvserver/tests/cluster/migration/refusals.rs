@@ -32,6 +32,9 @@ fn file_that_the_cluster_would_refuse_deletes_nothing() {
 
 #[test]
 fn live_source_that_the_cluster_would_refuse_deletes_nothing() {
+    if !has_redis() {
+        return;
+    }
     let cluster = Cluster::start(SMALL_LIMITS);
     cluster.wait_for_all_features();
     let mut source = RedisServer::start();
@@ -46,6 +49,9 @@ fn live_source_that_the_cluster_would_refuse_deletes_nothing() {
 
 #[test]
 fn eviction_fails_an_import() {
+    if !has_redis() {
+        return;
+    }
     let (cluster, mut source) = (Cluster::start_with_all_features(), RedisServer::start());
     let mut redis = cluster.redis(1);
     redis.run("CONFIG SET maxmemory 1mb maxmemory-policy allkeys-lru;DEBUG POPULATE 50 own 10000");

@@ -8,6 +8,9 @@ use super::*;
 
 #[test]
 fn files_move_in_and_out_with_all_partitions() {
+    if !has_redis() {
+        return;
+    }
     let (cluster, mut source) = (Cluster::single_node(SMALL_LIMITS), RedisServer::filled());
     cluster.split("0", "3");
     source.client.run("SAVE");
@@ -31,6 +34,9 @@ fn files_move_in_and_out_with_all_partitions() {
 
 #[test]
 fn live_import_divides_commands_or_stops() {
+    if !has_redis() {
+        return;
+    }
     let (cluster, mut source) = (Cluster::single_node(&[]), RedisServer::filled());
     cluster.split("0", "3");
     let import = Migration::import(&cluster, &mut source, "+config", &[]);
@@ -56,6 +62,9 @@ fn live_import_divides_commands_or_stops() {
 
 #[test]
 fn export_follows_through_splits_and_reconnections() {
+    if !has_redis() {
+        return;
+    }
     let (cluster, mut target) = (Cluster::single_node(&[]), RedisServer::start());
     let mut redis = cluster.redis(1);
     let mut write_and_wait = |target: &mut RedisServer, round: u32| {
@@ -85,6 +94,9 @@ fn export_follows_through_splits_and_reconnections() {
 
 #[test]
 fn export_uses_the_only_node_with_every_partition() {
+    if !has_redis() {
+        return;
+    }
     let cluster = Cluster::start(&["partitions=2", "replicas=1"]);
     let overview = cluster.wait_for_balance();
     cluster.admin().operate(Operation::Pause).unwrap();
@@ -104,6 +116,9 @@ fn export_uses_the_only_node_with_every_partition() {
 
 #[test]
 fn export_takes_each_partition_from_a_node_that_has_it_and_is_not_repeated() {
+    if !has_redis() {
+        return;
+    }
     let cluster = Cluster::start(&["partitions=4", "replicas=1"]);
     let overview = cluster.wait_for_balance();
     cluster.admin().operate(Operation::Pause).unwrap();
@@ -141,6 +156,9 @@ fn export_takes_each_partition_from_a_node_that_has_it_and_is_not_repeated() {
 
 #[test]
 fn import_is_not_repeated_after_its_switch_over() {
+    if !has_redis() {
+        return;
+    }
     let (cluster, mut source) = (Cluster::single_node(&[]), RedisServer::start());
     source.client.run("SET old 1");
     let import = ["import", "--from", &source.address.to_string(), "--flush", "--switch-over"];

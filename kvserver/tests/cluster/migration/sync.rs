@@ -13,6 +13,9 @@ pub fn save_with_cli(node: SocketAddr, option: &str) -> RedisServer {
 
 #[test]
 fn redis_cli_saves_a_current_file_at_every_node() {
+    if !has_redis() {
+        return;
+    }
     let cluster = Cluster::start_with_all_features();
     let mut redis = cluster.redis(1);
     fill(&mut redis);
@@ -28,6 +31,9 @@ fn redis_cli_saves_a_current_file_at_every_node() {
 
 #[test]
 fn replica_never_comes_online() {
+    if !has_redis() {
+        return;
+    }
     let (cluster, mut replica) = (Cluster::single_node(&[]), RedisServer::start());
     let node = cluster.redis_address(1);
     replica.client.run(&format!("SET own 1;REPLICAOF {} {}", node.ip(), node.port()));
